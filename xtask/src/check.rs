@@ -6,7 +6,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{SHARED_FEATURES, cargo};
 
 use crate::ci;
-use crate::jobs::{Job, Report};
+use crate::jobs::{Job, JobOutcomes};
 
 const HELP: &str = "\
 Check formatting, lints, tidy and the tests of `cargo test`
@@ -36,7 +36,7 @@ fn check(package: &str) -> Result<(), Failure> {
     let selected =
         |command, options: &[&str]| cargo(&[&[command], &selection[..], options].concat());
 
-    let mut report = Report::new();
+    let mut report = JobOutcomes::new();
     if !report.run(Job::new("build", selected("test", &["--no-run"]))) {
         return report.finish();
     }

@@ -47,12 +47,12 @@ struct Outcome {
 
 /// The outcomes of all jobs of a run.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct JobOutcomes {
     start: Instant,
     outcomes: Vec<Outcome>,
 }
 
-impl Report {
+impl JobOutcomes {
     pub(crate) fn new() -> Self {
         Self { start: Instant::now(), outcomes: Vec::new() }
     }
@@ -208,8 +208,8 @@ mod tests {
         Job { name: name.into(), command }
     }
 
-    fn report(jobs: Vec<Job>) -> Report {
-        let mut report = Report::new();
+    fn report(jobs: Vec<Job>) -> JobOutcomes {
+        let mut report = JobOutcomes::new();
         report.run_concurrently(vec![Queue { jobs, width: 1 }]);
         report
     }
@@ -258,7 +258,7 @@ mod tests {
             job.command.current_dir(&directory);
             job
         };
-        let mut report = Report::new();
+        let mut report = JobOutcomes::new();
         report.run_concurrently(vec![
             Queue { jobs: vec![meet("a"), meet("b")], width: 2 },
             Queue { jobs: vec![meet("c")], width: 1 },

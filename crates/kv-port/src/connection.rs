@@ -107,7 +107,7 @@ pub(crate) struct Connection {
     in_flight: u32,
     max_in_flight: u32,
 
-    stage: Stage,
+    stage: ConnectionStage,
     /// Reading has stopped before the end of the input, because a limit is reached.
     is_paused: bool,
 
@@ -127,7 +127,7 @@ pub(crate) struct Incoming {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ConnectionStage {
     /// The client has not sent its hello.
     New,
     Open,
@@ -191,7 +191,7 @@ impl Connection {
             unread: Share::new(buffers),
             in_flight: 0,
             max_in_flight: 0,
-            stage: Stage::New,
+            stage: ConnectionStage::New,
             is_paused: false,
             counters,
             timeline: services.timeline.clone(),
@@ -204,7 +204,7 @@ impl Connection {
     }
 
     pub(crate) fn is_new(&self) -> bool {
-        self.stage == Stage::New
+        self.stage == ConnectionStage::New
     }
 
     /// Returns how long the connection may be idle, if it began in the reserve.
@@ -271,7 +271,7 @@ impl Connection {
         registry: &Registry,
     ) -> io::Result<(Arc<dyn Transport>, Vec<u8>)> {
         registry.deregister(&mut SourceFd(&self.stream.socket().as_raw_fd()))?;
-        self.stage = Stage::HandedOver;
+        self.stage = ConnectionStage::HandedOver;
         Ok((Arc::clone(&self.stream), self.reader.unread().to_vec()))
     }
 
@@ -291,8 +291,8 @@ impl Connection {
             return Reading::Closed;
         }
 
-        if !self.has_unsent() && self.stage != Stage::Finished {
-            self.stage = Stage::Finished;
+        if !self.has_unsent() && self.stage != ConnectionStage::Finished {
+            self.stage = ConnectionStage::Finished;
             if let Err(error) = self.stream.end_sending() {
                 return self.closed(&error.to_string());
             }
@@ -494,7 +494,7 @@ impl Connection {
     }
 
     fn open(&mut self, version: u16, welcome: &Welcome, configured: &Limits) {
-        self.stage = Stage::Open;
+        self.stage = ConnectionStage::Open;
         if let Some(permit) = &mut self.permit {
             permit.mark_known();
         }
@@ -521,9 +521,9 @@ impl Connection {
     /// stage.
     pub(crate) fn say_goodbye(&mut self, error: RpcError) {
         match self.stage {
-            Stage::New => self.say_hello(&ServerHello::Refused(error)),
-            Stage::Open => self.write(&RpcResponse::Closing { error }),
-            Stage::Finished | Stage::HandedOver => {}
+            ConnectionStage::New => self.say_hello(&ServerHello::Refused(error)),
+            ConnectionStage::Open => self.write(&RpcResponse::Closing { error }),
+            ConnectionStage::Finished | ConnectionStage::HandedOver => {}
         }
     }
 
@@ -801,7 +801,7 @@ fn denied_after_catching_up(admitted: Admitted) -> Admitted {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.stage == Stage::HandedOver {
+        if self.stage == ConnectionStage::HandedOver {
             return;
         }
         // The end of the stream is sent before the socket is closed, so that a refused client can

@@ -141,8 +141,14 @@ impl Handshakes {
     pub(crate) fn begin(&self, Accepted { socket, peer, accepts_plaintext, permit }: Accepted) {
         let socket = Arc::new(socket);
         let deadline = Instant::now() + HELLO_TIMEOUT;
-        let pending =
-            Pending { socket, peer, accepts_plaintext, deadline, stage: Stage::Silent, permit };
+        let pending = Pending {
+            socket,
+            peer,
+            accepts_plaintext,
+            deadline,
+            stage: HandshakeStage::Silent,
+            permit,
+        };
 
         // Sending fails only if the thread has failed, and has logged why.
         if let Some(arrivals) = &self.arrivals {
@@ -188,11 +194,11 @@ struct Pending {
     /// Its listener needs no TLS.
     accepts_plaintext: bool,
     deadline: Instant,
-    stage: Stage,
+    stage: HandshakeStage,
     permit: Permit,
 }
 
-enum Stage {
+enum HandshakeStage {
     /// The first bytes have not arrived.
     Silent,
     Tls(Box<Handshake>),
@@ -280,7 +286,7 @@ impl HandshakeThread {
             && why.kind() == ErrorKind::InvalidData
         {
             self.report(pending.peer, &why.to_string());
-            pending.stage = Stage::Rejected(MAX_IGNORED_BYTES);
+            pending.stage = HandshakeStage::Rejected(MAX_IGNORED_BYTES);
             outcome =
                 pending.socket.shutdown(Shutdown::Write).and_then(|()| pending.advance(&self.tls));
         }
@@ -347,13 +353,17 @@ impl HandshakeThread {
         }
 
         let (stream, user): (Arc<dyn Transport>, _) = match stage {
-            Stage::Tls(handshake) => {
+            HandshakeStage::Tls(handshake) => {
                 let stream = handshake.into_stream()?;
                 let user = self.user_of(&stream);
                 (stream, user)
             }
-            Stage::Silent if accepts_plaintext || self.tls.accepts_plaintext => (socket, None),
-            Stage::Silent | Stage::Remote(_) | Stage::Rejected(_) => return Ok(()),
+            HandshakeStage::Silent if accepts_plaintext || self.tls.accepts_plaintext => {
+                (socket, None)
+            }
+            HandshakeStage::Silent | HandshakeStage::Remote(_) | HandshakeStage::Rejected(_) => {
+                return Ok(());
+            }
         };
 
         let opened = Opened { stream, peer, certified: user.map(Arc::new), permit: Some(permit) };
@@ -364,7 +374,7 @@ impl HandshakeThread {
     }
 
     fn give_up(&mut self, pending: &Pending, why: &str) {
-        if !matches!(pending.stage, Stage::Rejected(_)) {
+        if !matches!(pending.stage, HandshakeStage::Rejected(_)) {
             self.report(pending.peer, why);
         }
     }
@@ -381,7 +391,7 @@ impl Pending {
     /// Returns `Ok` when nothing is left to do here, and `InvalidData` to reject the client.
     fn advance(&mut self, tls: &ClientPortTls) -> io::Result<()> {
         match &mut self.stage {
-            Stage::Silent => {
+            HandshakeStage::Silent => {
                 let mut first = [0; 32];
                 let count = self.socket.peek(&mut first)?;
                 if count == 0 {
@@ -389,7 +399,8 @@ impl Pending {
                 }
 
                 if wire_tls::begins_handshake(&first[..count]) {
-                    self.stage = Stage::Tls(Box::new(tls.server.accept(Arc::clone(&self.socket))?));
+                    self.stage =
+                        HandshakeStage::Tls(Box::new(tls.server.accept(Arc::clone(&self.socket))?));
                     return self.advance(tls);
                 }
 
@@ -401,8 +412,8 @@ impl Pending {
                 let why = "it does not use TLS: let it connect with https://";
                 Err(io::Error::new(ErrorKind::InvalidData, why))
             }
-            Stage::Tls(handshake) => handshake.advance(),
-            Stage::Remote(stream) => {
+            HandshakeStage::Tls(handshake) => handshake.advance(),
+            HandshakeStage::Remote(stream) => {
                 let mut first = [0; 32];
                 let count = stream.receive(&mut first)?;
                 let protocol = protocol(&first[..count]).ok_or(ErrorKind::UnexpectedEof)?;
@@ -410,7 +421,7 @@ impl Pending {
                 stream.send_now(&rejection(protocol, LOCAL_ONLY))?;
                 Err(io::Error::new(ErrorKind::InvalidData, LOCAL_ONLY))
             }
-            Stage::Rejected(allowed) => {
+            HandshakeStage::Rejected(allowed) => {
                 let mut input = (&*self.socket).take(*allowed);
                 let ignored = io::copy(&mut input, &mut io::sink());
                 *allowed = input.limit();
@@ -429,10 +440,12 @@ impl Pending {
 
     /// Goes on to reject a client that has completed its handshake.
     fn turn_away(&mut self, tls: &ClientPortTls) -> io::Result<()> {
-        let Stage::Tls(handshake) = mem::replace(&mut self.stage, Stage::Rejected(0)) else {
+        let HandshakeStage::Tls(handshake) =
+            mem::replace(&mut self.stage, HandshakeStage::Rejected(0))
+        else {
             return Ok(());
         };
-        self.stage = Stage::Remote(handshake.into_stream()?);
+        self.stage = HandshakeStage::Remote(handshake.into_stream()?);
         self.advance(tls)
     }
 }

@@ -220,12 +220,12 @@ pub struct Trace {
     /// The index of its log entry.
     pub index: u64,
     /// Its stages, in order.
-    pub stages: Vec<Stage>,
+    pub stages: Vec<TraceStage>,
 }
 
 impl Trace {
     /// Creates a trace.
-    pub const fn new(index: u64, stages: Vec<Stage>) -> Self {
+    pub const fn new(index: u64, stages: Vec<TraceStage>) -> Self {
         Self { index, stages }
     }
 }
@@ -233,14 +233,14 @@ impl Trace {
 /// One stage in the [`Trace`] of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Stage {
+pub struct TraceStage {
     /// The event that occurred.
     pub event: StageEvent,
     /// Microseconds since the leader accepted the write, by the leader's clock.
     pub after_micros: u64,
 }
 
-impl Stage {
+impl TraceStage {
     /// Creates a stage.
     pub const fn new(event: StageEvent, after_micros: u64) -> Self {
         Self { event, after_micros }

@@ -1,7 +1,7 @@
 //! [`Keyring`]: the certificate authorities of a cluster that issues its own certificates.
 //!
 //! The keyring is replicated, and changes by [`KeyringCommand`]s. Whenever all nodes must know
-//! something before any of them acts on it, the keyring waits in a [`Stage`] until every member has
+//! something before any of them acts on it, the keyring waits in a [`KeyringStage`] until every member has
 //! confirmed it:
 //!
 //! ```text
@@ -41,7 +41,7 @@ const MAX_REVOKED: usize = 4096;
 #[non_exhaustive]
 pub struct Keyring {
     /// What the cluster is doing with its authorities.
-    pub stage: Stage,
+    pub stage: KeyringStage,
     /// Rises whenever the members must confirm again.
     pub epoch: u64,
     /// The members that have confirmed this epoch.
@@ -57,7 +57,7 @@ pub struct Keyring {
 /// A stage in the life of a keyring. The order of the variants is the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Stage {
+pub enum KeyringStage {
     /// The cluster issues no certificates.
     #[default]
     Unused,
@@ -162,7 +162,7 @@ impl Keyring {
     /// Returns the authority that signs the certificates of nodes, for both of their ports.
     pub fn signer_of_nodes(&self) -> Option<&Authority> {
         match self.stage {
-            Stage::Trusting | Stage::Trusted => self.authorities.first(),
+            KeyringStage::Trusting | KeyringStage::Trusted => self.authorities.first(),
             _ => self.authorities.last(),
         }
     }
@@ -170,7 +170,7 @@ impl Keyring {
     /// Returns the authority that signs the certificates of users.
     pub fn signer_of_users(&self) -> Option<&Authority> {
         match self.stage {
-            Stage::Trusting => self.authorities.first(),
+            KeyringStage::Trusting => self.authorities.first(),
             _ => self.authorities.last(),
         }
     }
@@ -205,14 +205,14 @@ impl Keyring {
                     return Err(AuthError::TooManyRevoked);
                 }
             }
-            (C::Rotate, Stage::Settled) => next.enter(Stage::Requested),
-            (C::FinishRotation, Stage::Trusted) => {
+            (C::Rotate, KeyringStage::Settled) => next.enter(KeyringStage::Requested),
+            (C::FinishRotation, KeyringStage::Trusted) => {
                 // The join tokens name the old authority, which no node will present any more.
                 next.tokens.clear();
-                next.enter(Stage::Issuing);
+                next.enter(KeyringStage::Issuing);
             }
-            (C::Rotate, Stage::Issuing)
-            | (C::FinishRotation, Stage::Requested | Stage::Trusting) => {
+            (C::Rotate, KeyringStage::Issuing)
+            | (C::FinishRotation, KeyringStage::Requested | KeyringStage::Trusting) => {
                 return Err(AuthError::Unconfirmed);
             }
             (C::UseJoinToken { hash, holder }, _) => next.use_token(hash, holder)?,
@@ -220,7 +220,11 @@ impl Keyring {
                 if !has_authority && self.provisional.get(node) != Some(certificate) =>
             {
                 next.provisional.insert(*node, certificate.clone());
-                next.enter(if stage == Stage::Unused { Stage::Collecting } else { stage });
+                next.enter(if stage == KeyringStage::Unused {
+                    KeyringStage::Collecting
+                } else {
+                    stage
+                });
             }
             (C::Confirm { node, epoch }, _) if *epoch == self.epoch => {
                 next.confirmed.insert(*node);
@@ -228,11 +232,15 @@ impl Keyring {
             (C::Advance { epoch }, _) if *epoch == self.epoch => next.advance(),
             (C::Found { authority, .. }, stage) if !has_authority => {
                 next.authorities.push((**authority).clone());
-                next.enter(if stage == Stage::Unused { Stage::Settled } else { Stage::Issuing });
+                next.enter(if stage == KeyringStage::Unused {
+                    KeyringStage::Settled
+                } else {
+                    KeyringStage::Issuing
+                });
             }
-            (C::Provide { epoch, authority }, Stage::Requested) if *epoch == self.epoch => {
+            (C::Provide { epoch, authority }, KeyringStage::Requested) if *epoch == self.epoch => {
                 next.authorities.push((**authority).clone());
-                next.enter(Stage::Trusting);
+                next.enter(KeyringStage::Trusting);
             }
             // The command is a duplicate, is outdated, or concerns only users' certificates.
             _ => {}
@@ -266,19 +274,19 @@ impl Keyring {
     /// Leaves a stage that all members have confirmed.
     fn advance(&mut self) {
         match self.stage {
-            Stage::Collecting => self.enter(Stage::Collected),
-            Stage::Trusting => self.enter(Stage::Trusted),
-            Stage::Issuing => {
+            KeyringStage::Collecting => self.enter(KeyringStage::Collected),
+            KeyringStage::Trusting => self.enter(KeyringStage::Trusted),
+            KeyringStage::Issuing => {
                 // Every member has certificates from the newest CA, so the others are dropped.
                 self.authorities.drain(..self.authorities.len().saturating_sub(1));
                 self.provisional.clear();
-                self.enter(Stage::Settled);
+                self.enter(KeyringStage::Settled);
             }
             _ => {}
         }
     }
 
-    fn enter(&mut self, stage: Stage) {
+    fn enter(&mut self, stage: KeyringStage) {
         self.stage = stage;
         self.epoch += 1;
         self.confirmed.clear();
@@ -339,7 +347,7 @@ pub enum Never {}
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyringStatus {
     /// What the cluster is doing with its authorities.
-    pub stage: Stage,
+    pub stage: KeyringStage,
     /// The [ids](Authority::id) of the authorities, oldest first.
     pub authorities: Vec<String>,
     /// The members that have done what the stage requires.
@@ -397,11 +405,12 @@ mod tests {
             for ignored in [command, found("other"), C::Confirm { node: 1, epoch: 0 }] {
                 assert_eq!(keyring.after(&ignored).as_ref(), Ok(&keyring), "{ignored:?}");
             }
-            let is_early = matches!(keyring.stage, Stage::Requested | Stage::Trusting);
+            let is_early =
+                matches!(keyring.stage, KeyringStage::Requested | KeyringStage::Trusting);
             assert_eq!(keyring.after(&C::FinishRotation).is_err(), is_early);
         }
 
-        assert_eq!((keyring.stage, keyring.authorities.len()), (Stage::Settled, 1));
+        assert_eq!((keyring.stage, keyring.authorities.len()), (KeyringStage::Settled, 1));
         assert_eq!(Keyring::decode(&keyring.encode()), Some(keyring));
     }
 

@@ -30,7 +30,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 pub struct Retry {
     duplicates: Duplicates,
     can_fail_over: bool,
-    stage: Stage,
+    stage: RetryStage,
     pause: Duration,
 }
 
@@ -44,7 +44,7 @@ enum Duplicates {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum RetryStage {
     /// No attempt can have taken effect.
     NotApplied,
     /// An attempt may have taken effect, or may still do so.
@@ -110,7 +110,8 @@ impl Retry {
             | Rpc::Admin(_) => Duplicates::Harmless,
         };
 
-        let stage = if let Rpc::Outcome(_) = call { Stage::Resolving } else { Stage::NotApplied };
+        let stage =
+            if let Rpc::Outcome(_) = call { RetryStage::Resolving } else { RetryStage::NotApplied };
         Self { duplicates, can_fail_over, stage, pause: FIRST_PAUSE }
     }
 
@@ -122,12 +123,12 @@ impl Retry {
 
     /// Returns whether the write may have been applied, although no response has said so.
     pub fn is_in_doubt(&self) -> bool {
-        self.stage != Stage::NotApplied
+        self.stage != RetryStage::NotApplied
     }
 
     /// Returns whether further attempts must request the outcome of the write.
     pub fn is_resolving(&self) -> bool {
-        self.stage == Stage::Resolving
+        self.stage == RetryStage::Resolving
     }
 
     /// Returns the time to wait before the next attempt. `random` shortens it by up to a half, so
@@ -151,7 +152,7 @@ impl Retry {
 
     fn after_loss(&mut self) -> Decision {
         if self.duplicates == Duplicates::Detected && !self.is_in_doubt() {
-            self.stage = Stage::InDoubt;
+            self.stage = RetryStage::InDoubt;
         }
         Decision::Retry
     }
@@ -197,8 +198,8 @@ impl Retry {
             }
             // A node may reject this attempt although an earlier one was applied, for example
             // because a limit was lowered in between. Only the log knows.
-            _ if self.stage == Stage::InDoubt => {
-                self.stage = Stage::Resolving;
+            _ if self.stage == RetryStage::InDoubt => {
+                self.stage = RetryStage::Resolving;
                 Decision::Retry
             }
             // These reject the query. Any other error is the recorded outcome of the write.

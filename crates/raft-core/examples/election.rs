@@ -14,7 +14,7 @@ use raft_core::{
 };
 
 /// Three nodes, with their messages and writes in flight.
-struct Stage {
+struct Trio {
     nodes: BTreeMap<NodeId, Raft>,
     now: Time,
     network: VecDeque<Message>,
@@ -25,7 +25,7 @@ struct Stage {
     transcript: String,
 }
 
-impl Stage {
+impl Trio {
     fn new(ids: [NodeId; 3]) -> Self {
         let node = |id| {
             let boot = Boot::new(ClusterConfig::of_voters(ids));
@@ -190,7 +190,7 @@ fn answer_in_words(answer: VoteAnswer) -> Option<&'static str> {
 
 fn two_elections() -> String {
     let ids @ [n1, n2, n3] = [1, 2, 3].map(NodeId::new);
-    let mut stage = Stage::new(ids);
+    let mut stage = Trio::new(ids);
     for id in ids {
         stage.step(id, "starts", Input::Wake);
     }

@@ -284,12 +284,12 @@ impl Filter<'_> {
 }
 
 #[derive(Default)]
-struct Stage {
+struct ScriptedCluster {
     cluster: Option<Cluster>,
     delayed: Vec<Message>,
 }
 
-impl goldenscript::Runner for Stage {
+impl goldenscript::Runner for ScriptedCluster {
     type Command = Command;
 
     fn run(
@@ -567,7 +567,7 @@ macro_rules! stories {
         $(#[test]
         fn $name() {
             let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-            goldenscript::run(&mut Stage::default(), scripts.join(stringify!($name)))
+            goldenscript::run(&mut ScriptedCluster::default(), scripts.join(stringify!($name)))
                 .expect("the script can be played");
         })*
 

@@ -27,7 +27,7 @@ impl Default for Limits {
 }
 
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct Exploration {
     /// The number of visited states, including revisited ones.
     pub states: usize,
     pub unique_states: usize,
@@ -42,7 +42,7 @@ pub struct Report {
     pub counterexample: Option<(Rule, String)>,
 }
 
-pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
+pub fn explore(mut model: ClusterModel, limits: Limits) -> Exploration {
     let start = Instant::now();
     // The checker's own timeout needs a thread that waits for work, which a single one never does.
     model.deadline = limits.time.map(|time| start + time);
@@ -60,7 +60,7 @@ pub fn explore(mut model: ClusterModel, limits: Limits) -> Report {
     }
 }
 
-fn report(checker: &impl Checker<ClusterModel>, limits: Limits, start: Instant) -> Report {
+fn report(checker: &impl Checker<ClusterModel>, limits: Limits, start: Instant) -> Exploration {
     let elapsed = start.elapsed();
     let mut discoveries = checker.discoveries();
 
@@ -79,7 +79,7 @@ fn report(checker: &impl Checker<ClusterModel>, limits: Limits, start: Instant) 
 
     let is_stopped = limits.states.is_some_and(|states| checker.state_count() >= states)
         || limits.time.is_some_and(|time| elapsed >= time);
-    Report {
+    Exploration {
         states: checker.state_count(),
         unique_states: checker.unique_state_count(),
         depth: checker.max_depth(),

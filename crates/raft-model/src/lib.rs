@@ -86,7 +86,7 @@ mod show;
 mod start;
 mod state;
 
-pub use crate::explore::{Limits, Report, explore};
+pub use crate::explore::{Exploration, Limits, explore};
 pub use crate::model::{Action, ClusterModel};
 pub use crate::mutation::DriverMutation;
 pub use crate::rules::Rule;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use raft_model::{ClusterModel, DriverMutation, Limits, Report, Rule, Scenario, explore};
+use raft_model::{ClusterModel, DriverMutation, Exploration, Limits, Rule, Scenario, explore};
 use units::whole;
 
 /// Explore every reachable state of a small Raft cluster
@@ -121,8 +121,8 @@ fn list() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn print_report(report: &Report) -> ExitCode {
-    let Report { states, unique_states, depth, elapsed, .. } = report;
+fn print_report(report: &Exploration) -> ExitCode {
+    let Exploration { states, unique_states, depth, elapsed, .. } = report;
     let end = if report.is_complete { "all there are" } else { "not all there are" };
     println!("{unique_states} states, {end}, met {states} times");
     println!("depth {depth}, in {:.1} s", elapsed.as_secs_f64());

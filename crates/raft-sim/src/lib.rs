@@ -107,6 +107,6 @@ mod snapshots;
 mod storage;
 mod world;
 
-pub use crate::run::{Report, run};
+pub use crate::run::{RunResult, run};
 pub use raft_node_sim::Violation;
 pub(crate) use raft_node_sim::parts::{disk, rng, trace, violation};

@@ -7,7 +7,7 @@ use crate::violation::{Violation, catch_panics};
 use crate::world::World;
 
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct RunResult {
     /// The rule that was broken, if one was.
     pub result: Result<(), Violation>,
     pub steps: u64,
@@ -18,11 +18,11 @@ pub struct Report {
     pub trace: Vec<String>,
 }
 
-pub fn run(scenario: &Scenario, is_traced: bool) -> Report {
+pub fn run(scenario: &Scenario, is_traced: bool) -> RunResult {
     Mistake::select(scenario.mistake);
     let mut world = World::new(scenario, is_traced);
     let result = catch_panics(|| world.run());
-    Report {
+    RunResult {
         result,
         steps: world.steps,
         operations: world.clients.asked(),

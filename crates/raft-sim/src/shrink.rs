@@ -5,7 +5,7 @@
 //! matter is left out.
 
 use crate::faults::{Fault, Faults};
-use crate::run::{Report, run};
+use crate::run::{RunResult, run};
 use crate::scenario::{MediumKind, Overrides, Scenario};
 use crate::violation::Violation;
 
@@ -47,7 +47,7 @@ pub fn shrink(seed: u64, overrides: &Overrides, max_runs: u32) -> Option<Shrunk>
 struct Failing {
     overrides: Overrides,
     scenario: Scenario,
-    report: Report,
+    report: RunResult,
     violation: Violation,
 }
 

@@ -12,8 +12,8 @@ use std::process::Command;
 use xtask::failure::Failure;
 use xtask::workspace::{self, Profile};
 
-use self::steps::{JOBS, Row, Stage};
-use crate::jobs::{Job, Queue, Report};
+use self::steps::{CiStage, JOBS, Row};
+use crate::jobs::{Job, JobOutcomes, Queue};
 
 const HELP: &str = "\
 Run everything that a change has to pass
@@ -30,7 +30,7 @@ Options:
 /// Runs the selected steps, and prints the duration of each.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if crate::wants_help(arguments) {
-        let slow = JOBS.iter().filter(|(stage, ..)| *stage == Stage::Release);
+        let slow = JOBS.iter().filter(|(stage, ..)| *stage == CiStage::Release);
         println!("{HELP}\n\nSteps: {}\nSlow steps: {}", list(&select(&[])?), list(slow));
         return Ok(());
     }
@@ -48,12 +48,12 @@ pub(crate) fn run_steps(arguments: &[String], variables: &[(&str, &str)]) -> Res
         command.envs(variables.iter().copied());
         Job::new(name, command)
     };
-    let jobs = |wanted: Stage| -> Vec<Job> {
+    let jobs = |wanted: CiStage| -> Vec<Job> {
         rows.iter().filter(|(stage, ..)| *stage == wanted).map(job).collect()
     };
 
-    let mut report = Report::new();
-    for job in jobs(Stage::Tests) {
+    let mut report = JobOutcomes::new();
+    for job in jobs(CiStage::Tests) {
         report.run(job);
     }
 
@@ -65,11 +65,11 @@ pub(crate) fn run_steps(arguments: &[String], variables: &[(&str, &str)]) -> Res
     }
 
     report.run_concurrently(vec![
-        Queue { jobs: jobs(Stage::Compiler), width: 1 },
-        Queue { jobs: jobs(Stage::Analysis), width: 1 },
+        Queue { jobs: jobs(CiStage::Compiler), width: 1 },
+        Queue { jobs: jobs(CiStage::Analysis), width: 1 },
     ]);
-    report.run_concurrently(vec![Queue { jobs: jobs(Stage::Clusters), width: 2 }]);
-    for job in [Stage::System, Stage::Release].into_iter().flat_map(jobs) {
+    report.run_concurrently(vec![Queue { jobs: jobs(CiStage::Clusters), width: 2 }]);
+    for job in [CiStage::System, CiStage::Release].into_iter().flat_map(jobs) {
         report.run(job);
     }
     report.finish()
@@ -95,7 +95,7 @@ fn select(arguments: &[String]) -> Result<Vec<Row>, Failure> {
 
     let mut rows = JOBS.to_vec();
     if named.is_empty() {
-        rows.retain(|(stage, ..)| is_release || *stage != Stage::Release);
+        rows.retain(|(stage, ..)| is_release || *stage != CiStage::Release);
     } else {
         rows.retain(|row| named.contains(&step(row)));
     }
@@ -125,7 +125,7 @@ fn binaries(rows: &[Row]) -> Vec<&'static str> {
     for (stage, _, line) in rows {
         let program = line.split(' ').find(|word| !word.contains('='));
         binaries.extend(program);
-        if matches!(stage, Stage::Clusters | Stage::System) {
+        if matches!(stage, CiStage::Clusters | CiStage::System) {
             binaries.extend(["kv-server", "kv-cli"]);
         }
     }

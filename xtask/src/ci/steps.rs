@@ -4,11 +4,11 @@
 //! either `--workspace` or the package `shared-features`. Otherwise, cargo selects other features
 //! for the dependencies and compiles them again.
 
-use self::Stage::{Analysis, Clusters, Compiler, Release, System, Tests};
+use self::CiStage::{Analysis, Clusters, Compiler, Release, System, Tests};
 
 /// When a job runs, and what runs concurrently with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum CiStage {
     /// First, and one at a time.
     Tests,
     /// One at a time, because cargo locks the build directory.
@@ -27,7 +27,7 @@ pub(super) enum Stage {
 ///
 /// The first word of the name is the step that the job belongs to. The command line consists of
 /// environment variables, then `cargo` or a binary of the workspace, and then the arguments.
-pub(super) type Row = (Stage, &'static str, &'static str);
+pub(super) type Row = (CiStage, &'static str, &'static str);
 
 /// All jobs. Those of one stage start in this order.
 pub(super) const JOBS: &[Row] = &[

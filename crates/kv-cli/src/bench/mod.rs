@@ -53,7 +53,7 @@ use crate::bench::connections::IdleConnections;
 use crate::bench::failures::unavailable;
 use crate::bench::keys::Keys;
 use crate::bench::plan::Plan;
-use crate::bench::report::Report;
+use crate::bench::report::BenchResults;
 use crate::bench::tally::Tally;
 use crate::failure::Failure;
 use crate::interrupt;
@@ -123,7 +123,7 @@ fn measure(
     let acknowledged = &outcome.tally.acknowledged;
     let (verified, read_failure) = verify::read_back(acknowledged, &plan.keys, client);
 
-    let report = Report::new(plan, &outcome, lost_idle, verified);
+    let report = BenchResults::new(plan, &outcome, lost_idle, verified);
     report.print(out, format).map_err(Failure::Output)?;
     out.flush().map_err(Failure::Output)?;
 

@@ -17,7 +17,7 @@ use crate::output::Format;
 
 /// The results of a run. The field names are those of the JSON output, on which scripts rely.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct BenchResults {
     workload: String,
     connections: u32,
     in_flight: usize,
@@ -61,7 +61,7 @@ pub(crate) struct Report {
     unverified: u64,
 }
 
-impl Report {
+impl BenchResults {
     pub(crate) fn new(plan: &Plan, outcome: &Outcome, lost_idle: u64, verified: Verified) -> Self {
         let tally = &outcome.tally;
         let done = tally.done();

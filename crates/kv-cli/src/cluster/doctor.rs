@@ -24,7 +24,7 @@ pub(crate) fn run(
     let findings = &diagnose(&observation);
     let nodes = observation.cluster.nodes.len();
     let warnings = &warnings(&observation);
-    print(&Report { nodes, health, standby, findings, warnings }, format, out)?;
+    print(&DoctorOutput { nodes, health, standby, findings, warnings }, format, out)?;
 
     match findings.len() {
         0 => Ok(()),
@@ -34,12 +34,12 @@ pub(crate) fn run(
     }
 }
 
-fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<(), Failure> {
+fn print(report: &DoctorOutput<'_>, format: Format, out: &mut impl Write) -> Result<(), Failure> {
     if format == Format::Json {
         return written(output::json(out, report));
     }
 
-    let Report { nodes, findings, warnings, .. } = *report;
+    let DoctorOutput { nodes, findings, warnings, .. } = *report;
     if let Some(standby) = &report.standby {
         written(writeln!(out, "{}", escape::visible(standby.to_string().as_bytes())))?;
     }
@@ -61,7 +61,7 @@ fn print(report: &Report<'_>, format: Format, out: &mut impl Write) -> Result<()
 }
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct DoctorOutput<'a> {
     nodes: usize,
     health: Availability,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use durable_fs::{AtomicWrite, path_error};
 use kv_client::kv_proto::certificates::{ListedCertificate, RENEWAL_WARNING_SECONDS};
-use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStatus, Stage};
+use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStage, KeyringStatus};
 use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
 use kv_connect::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
@@ -29,21 +29,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A result as text and as JSON.
-pub(crate) struct Report {
+pub(crate) struct KeyringOutput {
     text: String,
     json: Value,
 }
 
-impl Report {
+impl KeyringOutput {
     pub(crate) fn print(&self, format: Format, out: &mut impl Write) -> Result<(), Failure> {
         output::result(out, format, &self.text, &self.json)
     }
 }
 
 /// Creates a join token. The output is only the token, so that a script can pass it on.
-pub(crate) fn join_token(client: &mut Client) -> Result<Report, Failure> {
+pub(crate) fn join_token(client: &mut Client) -> Result<KeyringOutput, Failure> {
     let token = client.join_token().map_err(|error| explain_denial(error.into()))?;
-    Ok(Report { text: token.expose().into(), json: json!({ "token": token.expose() }) })
+    Ok(KeyringOutput { text: token.expose().into(), json: json!({ "token": token.expose() }) })
 }
 
 /// Adds the reason for a denial, which users do not expect in a cluster without authentication.
@@ -65,7 +65,7 @@ pub(super) fn issue(
     user: &str,
     dir: Option<&Path>,
     client: &mut Client,
-) -> Result<Report, Failure> {
+) -> Result<KeyringOutput, Failure> {
     let is_plain = !user.contains('/') && !user.starts_with('.');
     let dir = dir.or(is_plain.then_some(Path::new(user))).ok_or_else(|| {
         Failure::Usage(format!("{user:?} is no name for a directory: specify one with --out"))
@@ -92,7 +92,7 @@ pub(super) fn issue(
     let word = flags::shell_path(dir);
     let dir = dir.display().to_string();
     let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {word}");
-    Ok(Report { text, json: json!({ "user": user, "serial": serial, "directory": dir }) })
+    Ok(KeyringOutput { text, json: json!({ "user": user, "serial": serial, "directory": dir }) })
 }
 
 /// Returns the URLs to list in `file`, and tells the user if that list needs additions.
@@ -150,7 +150,11 @@ fn write_private(dir: &Path, files: &[(&str, &str)]) -> io::Result<()> {
 }
 
 /// Revokes the certificate that is in a file or a directory, or has a serial number.
-pub(super) fn revoke(which: &Path, force: bool, client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn revoke(
+    which: &Path,
+    force: bool,
+    client: &mut Client,
+) -> Result<KeyringOutput, Failure> {
     let digits = if which.exists() {
         read_revocable_serial(which, client)?
     } else {
@@ -180,7 +184,7 @@ pub(super) fn revoke(which: &Path, force: bool, client: &mut Client) -> Result<R
 
     let serial = serial_text(serial);
     let text = format!("revoked the certificate {serial}");
-    Ok(Report { text, json: json!({ "revoked": serial }) })
+    Ok(KeyringOutput { text, json: json!({ "revoked": serial }) })
 }
 
 /// Returns the serial number of the certificate in a file or a directory of credentials. Fails
@@ -205,13 +209,13 @@ fn read_revocable_serial(path: &Path, client: &mut Client) -> Result<String, Fai
     Ok(certificate.serial)
 }
 
-pub(super) fn revoke_all_of(user: &str, client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn revoke_all_of(user: &str, client: &mut Client) -> Result<KeyringOutput, Failure> {
     client
         .change_keyring(KeyringCommand::RevokeUser { name: user.into() })
         .map_err(Failure::Write)?;
 
     let text = format!("revoked all certificates of {}", escape::visible(user.as_bytes()));
-    Ok(Report { text, json: json!({ "revoked_user": user }) })
+    Ok(KeyringOutput { text, json: json!({ "revoked_user": user }) })
 }
 
 /// A line of `cert list`.
@@ -259,9 +263,9 @@ fn validity(certificate: &ListedCertificate, now_unix_seconds: u64) -> &'static 
 }
 
 /// Begins a rotation, and waits until every member trusts the new CA.
-pub(super) fn rotate(client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn rotate(client: &mut Client) -> Result<KeyringOutput, Failure> {
     client.change_keyring(KeyringCommand::Rotate).map_err(Failure::Write)?;
-    wait_for(Stage::Trusted, client)
+    wait_for(KeyringStage::Trusted, client)
 }
 
 /// Finishes a rotation, and waits until the old CA is dropped.
@@ -269,9 +273,9 @@ pub(super) fn finish_rotation(
     files: &TlsArgs,
     force: bool,
     client: &mut Client,
-) -> Result<Report, Failure> {
+) -> Result<KeyringOutput, Failure> {
     let KeyringStatus { stage, authorities, .. } = client.keyring_status()?;
-    if stage == Stage::Trusted
+    if stage == KeyringStage::Trusted
         && let Some(newest) = authorities.last()
         && let Some(own) = &files.cert
         && !is_issued_by(&inspect(own)?, newest)
@@ -283,12 +287,12 @@ pub(super) fn finish_rotation(
         )));
     }
 
-    if stage == Stage::Trusted && !force {
+    if stage == KeyringStage::Trusted && !force {
         expect_old_ca_unused(client)?;
     }
 
     client.change_keyring(KeyringCommand::FinishRotation).map_err(Failure::Write)?;
-    wait_for(Stage::Settled, client)
+    wait_for(KeyringStage::Settled, client)
 }
 
 /// Fails if users still depend on the old CA, or a member cannot tell.
@@ -315,7 +319,7 @@ fn expect_old_ca_unused(client: &mut Client) -> Result<(), Failure> {
 }
 
 /// Waits until every member has confirmed a stage.
-fn wait_for(stage: Stage, client: &mut Client) -> Result<Report, Failure> {
+fn wait_for(stage: KeyringStage, client: &mut Client) -> Result<KeyringOutput, Failure> {
     let began = Instant::now();
     loop {
         let (status, waiting) = progress(client)?;
@@ -335,7 +339,7 @@ fn wait_for(stage: Stage, client: &mut Client) -> Result<Report, Failure> {
 }
 
 /// Says what the cluster is doing with its CAs, and what the operator does next.
-pub(super) fn status(client: &mut Client) -> Result<Report, Failure> {
+pub(super) fn status(client: &mut Client) -> Result<KeyringOutput, Failure> {
     let (status, waiting) = progress(client)?;
     Ok(describe(&status, &waiting))
 }
@@ -343,7 +347,7 @@ pub(super) fn status(client: &mut Client) -> Result<Report, Failure> {
 /// Returns the status, and the members that have not confirmed its stage.
 fn progress(client: &mut Client) -> Result<(KeyringStatus, Vec<u64>), Failure> {
     let status = client.keyring_status()?;
-    let members = if status.stage == Stage::Unused { Vec::new() } else { members(client)? };
+    let members = if status.stage == KeyringStage::Unused { Vec::new() } else { members(client)? };
     let waiting = members
         .iter()
         .map(|member| member.id)
@@ -352,18 +356,20 @@ fn progress(client: &mut Client) -> Result<(KeyringStatus, Vec<u64>), Failure> {
     Ok((status, waiting))
 }
 
-fn describe(status: &KeyringStatus, waiting: &[u64]) -> Report {
+fn describe(status: &KeyringStatus, waiting: &[u64]) -> KeyringOutput {
     let (stage, meaning) = match status.stage {
-        Stage::Unused => ("unused", "this cluster does not issue certificates"),
-        Stage::Collecting => ("accept", "restart each node with --secure --tls accept"),
-        Stage::Collected => ("dial", "restart each node with --secure --tls dial"),
-        Stage::Requested | Stage::Trusting => ("trusting", "nodes learn the new authority"),
-        Stage::Trusted => (
+        KeyringStage::Unused => ("unused", "this cluster does not issue certificates"),
+        KeyringStage::Collecting => ("accept", "restart each node with --secure --tls accept"),
+        KeyringStage::Collected => ("dial", "restart each node with --secure --tls dial"),
+        KeyringStage::Requested | KeyringStage::Trusting => {
+            ("trusting", "nodes learn the new authority")
+        }
+        KeyringStage::Trusted => (
             "rotating",
             "give every client new credentials, then run 'kv-cli cert rotate --finish'",
         ),
-        Stage::Issuing => ("issuing", "nodes replace their certificates"),
-        Stage::Settled => ("ready", "all certificates come from one authority"),
+        KeyringStage::Issuing => ("issuing", "nodes replace their certificates"),
+        KeyringStage::Settled => ("ready", "all certificates come from one authority"),
         _ => ("unknown", "upgrade kv-cli"),
     };
 
@@ -383,7 +389,7 @@ fn describe(status: &KeyringStatus, waiting: &[u64]) -> Report {
         "waiting_for": waiting,
         "revoked": revoked,
     });
-    Report { text: lines.join("\n"), json: value }
+    KeyringOutput { text: lines.join("\n"), json: value }
 }
 
 fn nodes(ids: &[u64]) -> String {

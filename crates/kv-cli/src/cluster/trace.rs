@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use kv_client::Client;
 use kv_client::kv_proto::Compact;
-use kv_client::kv_proto::admin::{Stage, StageEvent};
+use kv_client::kv_proto::admin::{StageEvent, TraceStage};
 use serde::Serialize;
 
 use crate::args::commands::TraceAction;
@@ -34,8 +34,8 @@ struct Row {
     disk_micros: Option<u64>,
 }
 
-impl From<&Stage> for Row {
-    fn from(stage: &Stage) -> Self {
+impl From<&TraceStage> for Row {
+    fn from(stage: &TraceStage) -> Self {
         let (event, node) = match stage.event {
             StageEvent::Durable { node } => ("durable", Some(node)),
             StageEvent::Committed => ("committed", None),

@@ -21,7 +21,7 @@ use crate::output::{self, Format};
 const SAFE_LEASE_SECONDS: u64 = 10;
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct CheckOutput<'a> {
     revision: u64,
     keys: u64,
     data_bytes: u64,
@@ -57,7 +57,7 @@ pub(super) fn run(args: &SourceArgs, format: Format, out: &mut impl Write) -> Re
     let oldest_revision = view.oldest_revision();
     let revision = source.revision()?;
 
-    let report = Report {
+    let report = CheckOutput {
         revision,
         keys: survey.keys,
         data_bytes: survey.data_bytes,
@@ -102,7 +102,7 @@ fn needed_settings(survey: &Survey, view: &mut SourceView) -> BTreeMap<Setting, 
     settings
 }
 
-fn describe(report: &Report<'_>, settings: &BTreeMap<Setting, u64>) -> String {
+fn describe(report: &CheckOutput<'_>, settings: &BTreeMap<Setting, u64>) -> String {
     let shortest = match report.shortest_lease_seconds {
         None => String::new(),
         Some(seconds @ SAFE_LEASE_SECONDS..) => format!(", the shortest with a TTL of {seconds}s"),

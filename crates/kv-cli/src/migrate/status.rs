@@ -18,7 +18,7 @@ use crate::output::{self, Format};
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct StatusOutput<'a> {
     phase: &'static str,
     source: &'a [String],
     revision: u64,
@@ -50,7 +50,8 @@ pub(super) fn run(
     };
 
     let concerns = if state.is_closed() { check(client, state) } else { Vec::new() };
-    let mut report = Report::new(state, answer.header.revision.get(), answer.reply.unix_millis);
+    let mut report =
+        StatusOutput::new(state, answer.header.revision.get(), answer.reply.unix_millis);
     report.concerns = concerns::rows(&concerns);
 
     let text = escape::visible(report.describe(state.phase).as_bytes());
@@ -66,7 +67,7 @@ fn check(client: &Client, state: &Standby) -> Vec<Concern> {
     })
 }
 
-impl<'a> Report<'a> {
+impl<'a> StatusOutput<'a> {
     fn new(state: &'a Standby, revision: u64, now_unix_millis: u64) -> Self {
         let age = |unix_millis| Duration::from_millis(now_unix_millis.saturating_sub(unix_millis));
         let lag = Duration::from_millis(state.lag_millis(now_unix_millis));

@@ -85,7 +85,7 @@ struct Written {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum ForwardStage {
     #[default]
     Open,
     /// New requests go to another connection.
@@ -95,7 +95,7 @@ enum Stage {
 
 #[derive(Default)]
 struct Requests {
-    stage: Stage,
+    stage: ForwardStage,
     queued: FairQueue<Queued>,
     written: HashMap<u64, Written>,
 }
@@ -174,7 +174,7 @@ impl Backlog {
         frame.extend_from_slice(write);
 
         let mut state = self.state();
-        if state.stage != Stage::Open {
+        if state.stage != ForwardStage::Open {
             return Err(RpcError::NoLeader);
         }
         let request = Queued { id, origin, frame, deadline: now + timeout, waiter: waiter() };
@@ -187,7 +187,8 @@ impl Backlog {
 
     /// Waits until a request can be written. Returns false if no request will follow.
     pub(super) async fn wait_for_batch(&self, welcome: &Welcome) -> bool {
-        let is_drained = |state: &Requests| state.stage != Stage::Open && state.queued.is_empty();
+        let is_drained =
+            |state: &Requests| state.stage != ForwardStage::Open && state.queued.is_empty();
         self.wait_until(|state| state.may_write(welcome) || is_drained(state)).await;
         !is_drained(&self.state())
     }
@@ -266,7 +267,7 @@ impl Backlog {
 
     /// Fails all requests, and rejects further ones.
     pub(super) fn close(&self) {
-        self.state().stage = Stage::Closed;
+        self.state().stage = ForwardStage::Closed;
         self.fail_if(|_| true);
     }
 
@@ -276,13 +277,13 @@ impl Backlog {
         let waited_millis = millis(timeout).into();
         let unsent = RpcError::Timeout { waited_millis, outcome: Outcome::NotApplied };
 
-        self.state().stage = Stage::Closed;
+        self.state().stage = ForwardStage::Closed;
         self.fail_with(&timed_out(timeout), &unsent, |_| true);
     }
 
     /// Drops all waiters without a result, and rejects further requests.
     pub(super) fn discard(&self) {
-        let closed = Requests { stage: Stage::Closed, ..Requests::default() };
+        let closed = Requests { stage: ForwardStage::Closed, ..Requests::default() };
         let discarded = std::mem::replace(&mut *self.state(), closed);
         drop(discarded);
     }
@@ -290,12 +291,12 @@ impl Backlog {
     /// Lets the connection close after its last request.
     pub(super) fn mark_replaced(&self) {
         let mut state = self.state();
-        state.stage = state.stage.max(Stage::Replaced);
+        state.stage = state.stage.max(ForwardStage::Replaced);
         self.has_changed.notify_waiters();
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.state().stage == Stage::Open
+        self.state().stage == ForwardStage::Open
     }
 
     /// Returns whether a client waits for the response to a written request.

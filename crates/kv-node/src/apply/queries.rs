@@ -16,7 +16,7 @@ use kv_proto::{
 };
 use kv_store::{Need, StoreError};
 use raft_core::{Command, Index};
-use raft_driver::replica::{Stage, StageEvent};
+use raft_driver::replica::{StageEvent, WriteStage};
 
 use super::archive::LogTask;
 use super::removals::has_left;
@@ -377,11 +377,11 @@ fn admin_reply(reply: AdminReply) -> RpcReply {
 }
 
 /// Returns a stage of a write as clients get it.
-fn proto_stage(stage: &Stage) -> admin::Stage {
+fn proto_stage(stage: &WriteStage) -> admin::TraceStage {
     let event = match stage.event {
         StageEvent::Durable(node) => admin::StageEvent::Durable { node: node.get() },
         StageEvent::Committed => admin::StageEvent::Committed,
         StageEvent::Applied => admin::StageEvent::Applied,
     };
-    admin::Stage::new(event, u64::try_from(stage.after.as_micros()).unwrap_or(u64::MAX))
+    admin::TraceStage::new(event, u64::try_from(stage.after.as_micros()).unwrap_or(u64::MAX))
 }

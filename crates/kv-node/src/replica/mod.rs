@@ -45,7 +45,7 @@ use raft_core::{
     ClusterConfig, Command, Config, ConfigChange, Index, NodeId, Rejection, RoleChange, RoleKind,
     Time,
 };
-use raft_driver::replica::{LogRetention, NodeStatus, Stage};
+use raft_driver::replica::{LogRetention, NodeStatus, WriteStage};
 use raft_driver::{Application, ClusterVersion, CommandClass, RequestError};
 
 pub use cluster_commands::ClusterCommands;
@@ -573,7 +573,7 @@ impl Application for KvApplication {
         }
     }
 
-    fn traced(&self, query: &mut Query, index: Index, stages: Vec<Stage>) {
+    fn traced(&self, query: &mut Query, index: Index, stages: Vec<WriteStage>) {
         *query = Query::Trace(index, stages);
     }
 

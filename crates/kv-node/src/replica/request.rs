@@ -15,7 +15,7 @@ use kv_report::{BackupHealth, OperationCounts};
 use kv_store::Store;
 use raft_core::Index;
 use raft_driver::Histogram;
-use raft_driver::replica::{NodeStatus, Stage};
+use raft_driver::replica::{NodeStatus, WriteStage};
 
 use super::Call;
 
@@ -74,7 +74,7 @@ pub enum Query {
     Health(Box<Health>),
     Admin(AdminCall),
     /// Return the index and the stages of a write, which the event loop adds.
-    Trace(Index, Vec<Stage>),
+    Trace(Index, Vec<WriteStage>),
     /// Note that this node has caught up with its cluster. No client waits for this.
     CaughtUp,
     /// The node has waited for a leader for as long as it may, and has not caught up.

@@ -6,9 +6,9 @@ use kv_store::salvage::{Gap, Loss, Losses};
 
 /// One line for each loss. Keys are escaped, because they may have any bytes.
 #[derive(Debug)]
-pub(super) struct Report<'a>(pub(super) &'a Losses);
+pub(super) struct LossList<'a>(pub(super) &'a Losses);
 
-impl fmt::Display for Report<'_> {
+impl fmt::Display for LossList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Losses { keys, gaps, uncertain } = self.0;
         if *self.0 == Losses::default() {

@@ -33,7 +33,7 @@ use raft_storage::{
 };
 
 use super::bootstrap::{self, ClusterOrigin, record_bump};
-use super::losses::Report;
+use super::losses::LossList;
 use crate::config::state_file;
 use crate::new_cluster::OfflineError;
 use crate::timeline::{self, Bump};
@@ -318,7 +318,7 @@ impl<'a> Survivor<'a> {
         self.apply_after(self.stored.index, |at, command| salvage.apply(at, command))?;
         let (store, losses) = salvage.finish()?;
 
-        let losses = Report(&losses).to_string();
+        let losses = LossList(&losses).to_string();
         stage.child(OLD).replace(LOSSES_FILE, &losses)?;
         Ok((store, losses))
     }

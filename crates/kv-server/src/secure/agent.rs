@@ -2,7 +2,7 @@
 //! replicated list of the cluster's CAs.
 //!
 //! In each round the agent reads the keyring linearizably, saves it, and updates the node's
-//! certificates. Only then does it propose the command that the keyring's [`Stage`] needs from this
+//! certificates. Only then does it propose the command that the keyring's [`KeyringStage`] needs from this
 //! node. Every node does the same, so the first proposal wins, and no particular node is needed.
 //! Renewal needs no other node at all.
 //!
@@ -25,7 +25,7 @@ use kv_node::auth::hash;
 use kv_node::replica::Event;
 use kv_port::ClientPortTls;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT, Secret};
-use kv_proto::keyring::{Authority, Keyring, KeyringCommand, Stage};
+use kv_proto::keyring::{Authority, Keyring, KeyringCommand, KeyringStage};
 use kv_proto::{Caller, ClusterCommand, Consistency, Member, Rpc, RpcReply};
 use kv_store::{Auth, SharedAuth};
 use log::{debug, info, warn};
@@ -362,17 +362,17 @@ impl Agent {
 
         let have_all_confirmed = members.iter().all(|it| keyring.confirmed.contains(&it.id));
         Ok(Some(match keyring.stage {
-            Stage::Unused => return Ok(None),
+            KeyringStage::Unused => return Ok(None),
             // This node still connects in plaintext, so it must not confirm.
-            Stage::Collected if self.step == Step::Accept => return Ok(None),
-            Stage::Requested => {
+            KeyringStage::Collected if self.step == Step::Accept => return Ok(None),
+            KeyringStage::Requested => {
                 KeyringCommand::Provide { epoch, authority: issue::authority(issue::now())?.into() }
             }
             _ if !keyring.confirmed.contains(&node) => KeyringCommand::Confirm { node, epoch },
             _ if !have_all_confirmed => return Ok(None),
             // Clients of a running cluster have no credentials yet.
-            Stage::Collected => bootstrap_command(signer, Authentication::Leave)?,
-            Stage::Collecting | Stage::Trusting | Stage::Issuing => {
+            KeyringStage::Collected => bootstrap_command(signer, Authentication::Leave)?,
+            KeyringStage::Collecting | KeyringStage::Trusting | KeyringStage::Issuing => {
                 KeyringCommand::Advance { epoch }
             }
             // The next step is the operator's.

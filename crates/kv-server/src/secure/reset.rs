@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use durable_fs::{AtomicWrite, path_error};
 use kv_data_dir::names::{RESET_AUTHORITY, RESET_ROOT_PASSWORD};
 use kv_proto::auth::Secret;
-use kv_proto::keyring::{Keyring, KeyringCommand, Stage};
+use kv_proto::keyring::{Keyring, KeyringCommand, KeyringStage};
 use log::{error, warn};
 
 /// The file of a request, in a data directory. The node removes it when it is done.
@@ -75,11 +75,11 @@ pub(super) fn next_step(data_dir: &Path, keyring: &Keyring) -> Option<KeyringCom
     let request = Request::for_authority(data_dir);
     let old = request.read()?;
     match keyring.stage {
-        Stage::Trusted => Some(KeyringCommand::FinishRotation),
-        Stage::Settled if keyring.authorities.iter().any(|it| it.id == old.expose()) => {
+        KeyringStage::Trusted => Some(KeyringCommand::FinishRotation),
+        KeyringStage::Settled if keyring.authorities.iter().any(|it| it.id == old.expose()) => {
             Some(KeyringCommand::Rotate)
         }
-        Stage::Settled => {
+        KeyringStage::Settled => {
             match request.confirm(&old) {
                 Ok(()) => warn!("the authorities were replaced through the data directory"),
                 Err(why) => error!("cannot remove {}: {why}", request.path().display()),

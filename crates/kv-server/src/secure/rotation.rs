@@ -2,7 +2,7 @@
 //!
 //! A client with a password is not among them: it never shows which CAs it trusts.
 
-use kv_proto::keyring::Stage;
+use kv_proto::keyring::KeyringStage;
 use kv_report::OldCertificates;
 use kv_store::Auth;
 use wire_tls::ServerTls;
@@ -12,7 +12,8 @@ use super::issue::{now, presented};
 /// Returns the certificates that still depend on the old CA, while a rotation awaits its finish.
 pub(crate) fn old_certificates(auth: &Auth, client_port: &ServerTls) -> Option<OldCertificates> {
     let keyring = auth.keyring();
-    let new_ca = keyring.signer_of_users().filter(|_| keyring.stage == Stage::Trusted)?.number()?;
+    let new_ca =
+        keyring.signer_of_users().filter(|_| keyring.stage == KeyringStage::Trusted)?.number()?;
 
     let connections = client_port.connections();
     let in_use = connections.iter().filter_map(|stream| presented(stream)).map(|it| it.id);

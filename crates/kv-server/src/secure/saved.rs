@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use durable_fs::{AtomicWrite, path_error};
 use kv_data_dir::names::{KEYRING, TLS};
-use kv_proto::keyring::{Authority, Keyring, Stage};
+use kv_proto::keyring::{Authority, Keyring, KeyringStage};
 use log::warn;
 use wire::codec;
 use wire::frame::{FrameReader, write_frame};
@@ -64,7 +64,7 @@ impl FirstKeyring {
         let replaced = saved.keyring.authorities.len() - 1;
         if replaced > 0 {
             saved.keyring.authorities.drain(..replaced);
-            saved.keyring.stage = Stage::Settled;
+            saved.keyring.stage = KeyringStage::Settled;
             warn!(
                 "{shown} is from the middle of a rotation: only its new authority is kept, so \
                  clients that have not renewed their credentials since then need new ones"

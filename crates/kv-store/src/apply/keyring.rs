@@ -2,7 +2,7 @@
 
 use kv_proto::RpcError;
 use kv_proto::auth::{AuthCommand, AuthError, ROOT};
-use kv_proto::keyring::{KeyringCommand, Stage};
+use kv_proto::keyring::{KeyringCommand, KeyringStage};
 
 use crate::store::Store;
 use crate::tables::{CERTIFICATES, KEYRING, TOKEN_KEY};
@@ -14,7 +14,8 @@ impl Store {
         if keyring == *before {
             return self.change_certificates(command);
         }
-        let drops_old_ca = before.stage == Stage::Issuing && keyring.stage == Stage::Settled;
+        let drops_old_ca =
+            before.stage == KeyringStage::Issuing && keyring.stage == KeyringStage::Settled;
 
         // Set up root in the same entry, so that no client finds a secure cluster without
         // authentication.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_core::{ClusterConfig, Command, ConfigChange, Index, NodeId, Rejection, RoleChange, Time};
 
-use super::{Call, LogRetention, NodeStatus, Stage};
+use super::{Call, LogRetention, NodeStatus, WriteStage};
 
 /// The part of a program that runs in the node's event loop: it decides which requests to reject
 /// and which commands to propose on its own. Every method does nothing by default.
@@ -62,7 +62,7 @@ pub trait Application: Debug + Send + 'static {
     fn complete(&self, _query: &mut Self::Query, _status: &dyn Fn() -> NodeStatus) {}
 
     /// Adds the index and the stages of its write to the query of a [`Call::Trace`].
-    fn traced(&self, _query: &mut Self::Query, _index: Index, _stages: Vec<Stage>) {}
+    fn traced(&self, _query: &mut Self::Query, _index: Index, _stages: Vec<WriteStage>) {}
 
     /// Returns how much of the log to retain for lagging nodes, if the application has changed that
     /// since startup.

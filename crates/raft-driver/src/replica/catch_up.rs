@@ -52,11 +52,11 @@ pub(super) struct CatchUp {
 struct Member {
     /// The entries after this index are kept.
     keep_after: Index,
-    stage: Stage,
+    stage: CatchUpStage,
 }
 
 #[derive(Debug)]
-enum Stage {
+enum CatchUpStage {
     Receiving(Transfer),
     Gaining { min_backlog_bytes: u64 },
 }
@@ -107,7 +107,7 @@ impl CatchUp {
     /// Notes that the core asks for a snapshot. Returns false if none must be sent, because the
     /// core has only timed out on one that makes progress.
     pub(super) fn begin(&mut self, now: Time, request: &SendSnapshot, log: &LogSize) -> bool {
-        if let Some(Member { stage: Stage::Receiving(transfer), .. }) =
+        if let Some(Member { stage: CatchUpStage::Receiving(transfer), .. }) =
             self.members.get_mut(&request.to)
             && transfer.sent_bytes > transfer.sent_bytes_when_asked
         {
@@ -122,21 +122,22 @@ impl CatchUp {
             is_abandoned: false,
             speed: SnapshotSpeed::new(now),
         };
-        let member = Member { keep_after: request.at_least, stage: Stage::Receiving(transfer) };
+        let member =
+            Member { keep_after: request.at_least, stage: CatchUpStage::Receiving(transfer) };
         self.members.insert(request.to, member);
         true
     }
 
     /// Returns the members that are being sent a snapshot.
     pub(super) fn receivers(&self) -> impl Iterator<Item = NodeId> {
-        let is_receiving = |member: &Member| matches!(member.stage, Stage::Receiving(_));
+        let is_receiving = |member: &Member| matches!(member.stage, CatchUpStage::Receiving(_));
         self.members.iter().filter(move |(_, member)| is_receiving(member)).map(|(id, _)| *id)
     }
 
     /// Notes a message that this node sends or receives.
     pub(super) fn on_message(&mut self, now: Time, message: &Message) {
         for member in self.members.values_mut() {
-            if let Stage::Receiving(transfer) = &mut member.stage {
+            if let CatchUpStage::Receiving(transfer) = &mut member.stage {
                 transfer.speed.on_message(now, message);
             }
         }
@@ -153,7 +154,9 @@ impl CatchUp {
         log: &LogSize,
         budget: Budget,
     ) -> Option<Pace> {
-        let Stage::Receiving(transfer) = &mut self.members.get_mut(&to)?.stage else { return None };
+        let CatchUpStage::Receiving(transfer) = &mut self.members.get_mut(&to)?.stage else {
+            return None;
+        };
         if transfer.is_abandoned {
             return None;
         }
@@ -174,7 +177,7 @@ impl CatchUp {
     pub(super) fn end(&mut self, to: NodeId, arrived: Option<Index>, log: &LogSize) {
         self.members.remove(&to);
         if let Some(keep_after) = arrived {
-            let stage = Stage::Gaining { min_backlog_bytes: log.bytes_after(keep_after) };
+            let stage = CatchUpStage::Gaining { min_backlog_bytes: log.bytes_after(keep_after) };
             self.members.insert(to, Member { keep_after, stage });
         }
     }
@@ -201,7 +204,9 @@ impl CatchUp {
         self.members.retain(|id, member| {
             let Some(peer) = peers.iter().find(|peer| peer.id == *id) else { return false };
             member.keep_after = member.keep_after.max(peer.matched);
-            let Stage::Gaining { min_backlog_bytes } = &mut member.stage else { return true };
+            let CatchUpStage::Gaining { min_backlog_bytes } = &mut member.stage else {
+                return true;
+            };
 
             // After the transfer, the log is kept only while the member is gaining (rule 3).
             let backlog_bytes = log.bytes_after(member.keep_after);

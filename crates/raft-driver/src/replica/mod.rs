@@ -93,7 +93,7 @@ pub use slow_writes::SlowWrite;
 use slow_writes::SlowWrites;
 use state_repair::StateRepair;
 use step_aside::StepAside;
-pub use trace::{Stage, StageEvent};
+pub use trace::{StageEvent, WriteStage};
 use trace::{Traces, Waiting};
 use transfer::{Transfers, successor};
 use write_queue::WriteQueue;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft_core::{Index, RoleKind, Status, Time};
 
-use super::trace::{Stage, StageEvent, note_stages};
+use super::trace::{StageEvent, WriteStage, note_stages};
 
 /// The shortest time between two reports.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -24,7 +24,7 @@ pub struct SlowWrite {
     begun: Time,
     /// How long it had waited when the leader began to follow it.
     followed_after: Duration,
-    stages: Vec<Stage>,
+    stages: Vec<WriteStage>,
 }
 
 /// Follows one write at a time.
@@ -91,7 +91,7 @@ impl SlowWrite {
 impl fmt::Display for SlowWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "has a slow write at index {}: proposed", self.index)?;
-        for Stage { event, after } in &self.stages {
+        for WriteStage { event, after } in &self.stages {
             match event {
                 StageEvent::Durable(node) => write!(f, ", on the disk of {node}")?,
                 StageEvent::Committed => f.write_str(", committed")?,

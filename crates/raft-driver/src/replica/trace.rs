@@ -18,7 +18,7 @@ const FORGET_AFTER: Duration = Duration::from_mins(1);
 
 /// A stage of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stage {
+pub struct WriteStage {
     /// What happened.
     pub event: StageEvent,
     /// The time since the proposal.
@@ -49,7 +49,7 @@ struct Trace<W, Q> {
     ticket: Ticket,
     index: Index,
     begun: Time,
-    stages: Vec<Stage>,
+    stages: Vec<WriteStage>,
     /// The client that waits for the stages, once the write is committed.
     client: Option<Waiting<W, Q>>,
 }
@@ -98,7 +98,7 @@ impl<W, Q> Traces<W, Q> {
         &mut self,
         now: Time,
         status: &Status,
-    ) -> Vec<(Waiting<W, Q>, Index, Vec<Stage>)> {
+    ) -> Vec<(Waiting<W, Q>, Index, Vec<WriteStage>)> {
         let grace = self.grace;
         for trace in &mut self.traces {
             note_stages(&mut trace.stages, trace.index, now.since(trace.begun), status);
@@ -127,7 +127,12 @@ impl<W, Q> Trace<W, Q> {
 }
 
 /// Adds the stages that the entry at `index` has newly reached, `after` its proposal.
-pub(super) fn note_stages(stages: &mut Vec<Stage>, index: Index, after: Duration, status: &Status) {
+pub(super) fn note_stages(
+    stages: &mut Vec<WriteStage>,
+    index: Index,
+    after: Duration,
+    status: &Status,
+) {
     let followers = status.peers.iter().map(|peer| (peer.id, peer.matched));
     let disks = followers.chain([(status.id, status.durable)]);
     let mut events: Vec<StageEvent> = disks
@@ -139,7 +144,7 @@ pub(super) fn note_stages(stages: &mut Vec<Stage>, index: Index, after: Duration
 
     for event in events {
         if stages.iter().all(|stage| stage.event != event) {
-            stages.push(Stage { event, after });
+            stages.push(WriteStage { event, after });
         }
     }
 }

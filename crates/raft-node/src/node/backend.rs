@@ -23,7 +23,7 @@ use raft_driver::replica::{ClusterVersion, Event, PendingQuery};
 use raft_driver::{Backend, Problem, ProblemHandler};
 
 use super::changes::Published;
-use super::comparison::{Message, Report, StateDigest, is_recent};
+use super::comparison::{DigestReport, Message, StateDigest, is_recent};
 use super::dispatcher::{Dispatcher, Waiter};
 use super::envelope::Envelope;
 use super::in_loop::{InLoop, Notice, Query};
@@ -461,7 +461,7 @@ impl<S: StateStore> StateBackend<S> {
                 Err(_) if cancellation.is_cancelled() => return,
                 Err(error) => return warn_of_missing_digest(&error),
             };
-            Report { id, member, index, digest }.submit(&dispatcher);
+            DigestReport { id, member, index, digest }.submit(&dispatcher);
         })?;
         self.comparisons.push((id, task));
         Ok(())

@@ -89,11 +89,11 @@ impl fmt::Display for Comparison {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Message {
     Request { id: u64, unix_seconds: u64 },
-    Report(Report),
+    Report(DigestReport),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct DigestReport {
     /// The id of the request.
     pub(super) id: u64,
     pub(super) member: u64,
@@ -101,7 +101,7 @@ pub(super) struct Report {
     pub(super) digest: StateDigest,
 }
 
-impl Report {
+impl DigestReport {
     /// Returns the report with which a requester says that it no longer waits. A new kind of
     /// message would need a feature level, whereas a node drops a report that nobody expects.
     fn cancellation(id: u64) -> Self {
@@ -180,7 +180,7 @@ impl<S: StateStore> Node<S> {
         // Members that are still hashing would hold their views for nobody.
         let is_complete = |it: &Comparison| it.digests.values().all(Option::is_some);
         if !compared.as_ref().is_ok_and(is_complete) {
-            Report::cancellation(id).submit(&self.dispatcher);
+            DigestReport::cancellation(id).submit(&self.dispatcher);
         }
         compared
     }
@@ -188,7 +188,7 @@ impl<S: StateStore> Node<S> {
     /// Waits until every member has reported its digest, or `timeout` has passed since `begun`.
     fn collect_reports(
         &self,
-        reports: &mpsc::Receiver<Report>,
+        reports: &mpsc::Receiver<DigestReport>,
         begun: Instant,
         timeout: Duration,
     ) -> Comparison {

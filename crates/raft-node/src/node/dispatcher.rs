@@ -18,7 +18,7 @@ use raft_driver::replica::{Call, Event, Request, RequestError};
 use raft_net_tcp::Requests;
 
 use super::changes::Published;
-use super::comparison::Report;
+use super::comparison::DigestReport;
 use super::envelope::{Envelope, for_log};
 use super::forwarding::{Forwarding, Responder, Verdict};
 use super::in_loop::{InLoop, Query, Response};
@@ -46,7 +46,7 @@ pub(super) struct Dispatcher<S: StateStore> {
     timeout: Duration,
     published: Arc<Published>,
     /// The comparisons that wait for reports, by their ids.
-    comparisons: Mutex<HashMap<u64, mpsc::Sender<Report>>>,
+    comparisons: Mutex<HashMap<u64, mpsc::Sender<DigestReport>>>,
     /// What the node waits for, while it has no loop yet.
     waiting: Mutex<Option<String>>,
     /// `None` when the loop has ended.
@@ -367,7 +367,7 @@ impl<S: StateStore> Dispatcher<S> {
     }
 
     /// Sets or removes the receiver of the reports for a comparison.
-    pub(super) fn expect_reports(&self, id: u64, receiver: Option<mpsc::Sender<Report>>) {
+    pub(super) fn expect_reports(&self, id: u64, receiver: Option<mpsc::Sender<DigestReport>>) {
         let mut comparisons = lock(&self.comparisons);
         match receiver {
             Some(receiver) => comparisons.insert(id, receiver),
@@ -375,7 +375,7 @@ impl<S: StateStore> Dispatcher<S> {
         };
     }
 
-    pub(super) fn on_report(&self, report: Report) {
+    pub(super) fn on_report(&self, report: DigestReport) {
         if let Some(receiver) = lock(&self.comparisons).get(&report.id) {
             _ = receiver.send(report);
         }

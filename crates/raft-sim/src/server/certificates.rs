@@ -7,7 +7,7 @@
 
 use kv_proto::auth::{AuthCommand, CertifiedUser, Secret};
 use kv_proto::certificates::CertificateId;
-use kv_proto::keyring::{Authority, Keyring, KeyringCommand, Stage};
+use kv_proto::keyring::{Authority, Keyring, KeyringCommand, KeyringStage};
 use kv_store::Auth;
 
 use super::users::{Credential, NAMES};
@@ -58,10 +58,10 @@ impl KeyringChange {
         let epoch = keyring.epoch;
         let last = keyring.authorities.last().and_then(Authority::number);
         match keyring.stage {
-            Stage::Unused => Self::Found,
-            Stage::Settled => Self::Rotate,
-            Stage::Requested => Self::Provide { epoch, authority: last.unwrap_or(0) + 1 },
-            Stage::Trusted => Self::Finish,
+            KeyringStage::Unused => Self::Found,
+            KeyringStage::Settled => Self::Rotate,
+            KeyringStage::Requested => Self::Provide { epoch, authority: last.unwrap_or(0) + 1 },
+            KeyringStage::Trusted => Self::Finish,
             _ => Self::Advance { epoch },
         }
     }

@@ -120,7 +120,7 @@ use crate::violation::{Violation, catch_panics};
 
 /// The result and the statistics of one run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct ServerRunResult {
     /// The rule that was broken, if one was.
     pub result: Result<(), Violation>,
     pub steps: u64,
@@ -131,12 +131,12 @@ pub struct Report {
 }
 
 /// Simulates one plan. A panic counts as a broken rule.
-pub fn run(plan: &Plan, is_traced: bool) -> Report {
+pub fn run(plan: &Plan, is_traced: bool) -> ServerRunResult {
     Mistake::select(plan.mistake);
     let mut world = World::new(plan, is_traced);
     let result = catch_panics(|| world.run());
 
-    Report {
+    ServerRunResult {
         result,
         steps: world.steps,
         requests: world.clients.request_count(),

@@ -22,8 +22,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 impl World {
     pub(super) fn run_on_slow_hardware(&mut self) -> Checked {
         let seed = self.plan.seed;
-        let mut run =
-            SlowRun { next_request_at: self.now, world: self, stage: Stage::Done, request: None };
+        let mut run = SlowRun {
+            next_request_at: self.now,
+            world: self,
+            stage: ProbeStage::Done,
+            request: None,
+        };
         check_progress(&mut run, seed)
     }
 }
@@ -31,7 +35,7 @@ impl World {
 /// A cluster, and the one client that probes it.
 struct SlowRun<'a> {
     world: &'a mut World,
-    stage: Stage,
+    stage: ProbeStage,
     /// The number of the request in flight.
     request: Option<usize>,
     next_request_at: Time,
@@ -39,7 +43,7 @@ struct SlowRun<'a> {
 
 /// A probe is a write at the leader, and then a linearizable read at any node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ProbeStage {
     Write,
     Read,
     Done,
@@ -49,16 +53,16 @@ impl SlowRun<'_> {
     fn send_request(&mut self) -> Checked {
         let any_node = self.world.rng.place(self.world.nodes.len());
         let (node, what) = match self.stage {
-            Stage::Write => {
+            ProbeStage::Write => {
                 let put = Change::Put { key: 0, value_bytes: 100, lease: LeaseChange::Detach };
                 (self.world.leader().unwrap_or(any_node), ClientRequest::Write(put))
             }
-            Stage::Read => {
+            ProbeStage::Read => {
                 let consistency = Consistency::Linearizable;
                 let read = Read { selection: Selection::All, revision: None, consistency };
                 (any_node, ClientRequest::Read(read))
             }
-            Stage::Done => return Ok(()),
+            ProbeStage::Done => return Ok(()),
         };
 
         self.next_request_at = self.world.now + RETRY_AFTER;
@@ -95,7 +99,7 @@ impl SlowCluster for SlowRun<'_> {
     }
 
     fn start_probe(&mut self) {
-        self.stage = Stage::Write;
+        self.stage = ProbeStage::Write;
     }
 
     fn advance(&mut self) -> Result<bool, Violation> {
@@ -107,10 +111,14 @@ impl SlowCluster for SlowRun<'_> {
             // Only an alarm makes the store reject the put, and that result also needs a commit.
             Some(Fate::Answered | Fate::Failed) => {
                 self.request = None;
-                self.stage = if self.stage == Stage::Write { Stage::Read } else { Stage::Done };
+                self.stage = if self.stage == ProbeStage::Write {
+                    ProbeStage::Read
+                } else {
+                    ProbeStage::Done
+                };
             }
             Some(_) => self.request = None,
         }
-        Ok(self.stage == Stage::Done)
+        Ok(self.stage == ProbeStage::Done)
     }
 }

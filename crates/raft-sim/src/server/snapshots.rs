@@ -33,12 +33,12 @@ pub(super) struct Transfer {
 /// The receiving side of a node, which accepts one snapshot at a time.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotReceiver {
-    stage: Stage,
+    stage: TransferStage,
     backoff: SnapshotBackoff,
 }
 
 #[derive(Debug, Default)]
-enum Stage {
+enum TransferStage {
     #[default]
     Idle,
     Receiving {
@@ -187,7 +187,8 @@ impl World {
     fn complete_transfer(&mut self, number: u64, transfer: Transfer) -> Checked {
         let bootstrap_members = bootstrap_members(&self.plan, self.nodes[transfer.to].id);
         let Some(process) = self.nodes[transfer.to].process.as_mut() else { return Ok(()) };
-        let Stage::Receiving { restore, .. } = std::mem::take(&mut process.snapshot_receiver.stage)
+        let TransferStage::Receiving { restore, .. } =
+            std::mem::take(&mut process.snapshot_receiver.stage)
         else {
             return Ok(());
         };
@@ -200,7 +201,7 @@ impl World {
             .map_err(|detail| Violation { rule: "what arrives is what was offered", detail })?;
 
         process.snapshot_receiver.backoff.clear();
-        process.snapshot_receiver.stage = Stage::Arrived { transfer: number, received };
+        process.snapshot_receiver.stage = TransferStage::Arrived { transfer: number, received };
         let node_index = transfer.to;
         let message = transfer.message.clone();
         self.transfers.insert(number, transfer);
@@ -218,7 +219,7 @@ impl World {
         let now = self.instant();
         self.note(|| format!("node {} refuses a snapshot: {error}", node_index + 1));
         if let Some(process) = &mut self.nodes[node_index].process {
-            process.snapshot_receiver.stage = Stage::Idle;
+            process.snapshot_receiver.stage = TransferStage::Idle;
         }
         remove_draft(&self.nodes[node_index].disk);
 
@@ -246,7 +247,7 @@ impl World {
             return Ok(Event::SnapshotInstalled(None));
         };
         let (number, received) = match std::mem::take(&mut process.snapshot_receiver.stage) {
-            Stage::Arrived { transfer, received } if received.position() == snapshot.at => {
+            TransferStage::Arrived { transfer, received } if received.position() == snapshot.at => {
                 (transfer, received)
             }
             other => {
@@ -332,13 +333,12 @@ impl World {
         for node in &mut self.nodes {
             let Some(process) = &mut node.process else { continue };
             let is_meant = match process.snapshot_receiver.stage {
-                Stage::Receiving { transfer, .. } | Stage::Arrived { transfer, .. } => {
-                    transfer == number
-                }
-                Stage::Idle => false,
+                TransferStage::Receiving { transfer, .. }
+                | TransferStage::Arrived { transfer, .. } => transfer == number,
+                TransferStage::Idle => false,
             };
             if is_meant {
-                process.snapshot_receiver.stage = Stage::Idle;
+                process.snapshot_receiver.stage = TransferStage::Idle;
                 remove_draft(&node.disk);
             }
         }
@@ -370,8 +370,8 @@ impl SnapshotReceiver {
     /// Returns the number of the transfer that is complete, and waits to be installed.
     fn arrived(&self) -> Option<u64> {
         match self.stage {
-            Stage::Arrived { transfer, .. } => Some(transfer),
-            Stage::Receiving { .. } | Stage::Idle => None,
+            TransferStage::Arrived { transfer, .. } => Some(transfer),
+            TransferStage::Receiving { .. } | TransferStage::Idle => None,
         }
     }
 
@@ -384,24 +384,26 @@ impl SnapshotReceiver {
         begin: impl FnOnce() -> Result<Restore, SnapshotError>,
     ) -> Result<(), PieceError> {
         let is_taken = match &self.stage {
-            Stage::Arrived { .. } => true,
-            Stage::Receiving { term: other, .. } => *other > term,
-            Stage::Idle => false,
+            TransferStage::Arrived { .. } => true,
+            TransferStage::Receiving { term: other, .. } => *other > term,
+            TransferStage::Idle => false,
         };
         if is_taken || self.backoff.refusal(now).is_some() {
             return Err(PieceError::Unwanted);
         }
 
-        self.stage = Stage::Idle;
+        self.stage = TransferStage::Idle;
         let restore = Box::new(begin().map_err(PieceError::Failed)?);
-        self.stage = Stage::Receiving { transfer, term, restore };
+        self.stage = TransferStage::Receiving { transfer, term, restore };
         Ok(())
     }
 
     /// Returns the restore in progress, if it belongs to this transfer.
     fn restore(&mut self, number: u64) -> Option<&mut Restore> {
         match &mut self.stage {
-            Stage::Receiving { transfer, restore, .. } if *transfer == number => Some(restore),
+            TransferStage::Receiving { transfer, restore, .. } if *transfer == number => {
+                Some(restore)
+            }
             _ => None,
         }
     }

@@ -11,7 +11,7 @@ use crate::cluster::numbers::{quartiles, to_f64};
 use crate::cluster::shape::{Shape, Workload};
 use crate::cluster::system::{Figures, System};
 
-pub(super) struct Report {
+pub(super) struct BenchOutput {
     rounds: u32,
     systems: Vec<&'static str>,
     /// Versions of the other systems.
@@ -34,7 +34,7 @@ impl Run {
     }
 }
 
-impl Report {
+impl BenchOutput {
     pub(super) fn new(rounds: u32, systems: &[Box<dyn System>]) -> Result<Self, Failure> {
         let mut versions = Vec::new();
         for system in systems {

@@ -8,7 +8,7 @@
 //! 4. The command fails if any request fails, or if `kv-cli bench` cannot read an acknowledged
 //!    write back.
 //!
-//! A [`Shape`] is a workload, a [`System`] runs workloads, and the [`Report`] prints the table.
+//! A [`Shape`] is a workload, a [`System`] runs workloads, and the [`BenchOutput`] prints the table.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ use xtask::releases;
 use xtask::workspace::{self, Profile, Programs};
 
 use super::etcd_load::{EtcdClient, EtcdLoad};
-use super::report::Report;
+use super::report::BenchOutput;
 use super::server::Server;
 use super::shape::{SHAPES, Shape, Target, Transport};
 use super::system::{EtcdApi, Native, Protection, System};
@@ -115,7 +115,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         None => workspace::target_directory()?,
     };
 
-    let mut report = Report::new(options.rounds, &systems)?;
+    let mut report = BenchOutput::new(options.rounds, &systems)?;
     for shape in shapes {
         for _ in 0..options.rounds {
             for system in &systems {
@@ -215,7 +215,7 @@ fn measure(
     shape: &Shape,
     seconds: u64,
     parent: &Path,
-    report: &mut Report,
+    report: &mut BenchOutput,
 ) -> Result<(), Failure> {
     if !system.supports(shape) {
         return Ok(());

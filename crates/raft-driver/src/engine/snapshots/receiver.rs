@@ -38,12 +38,12 @@ pub(crate) struct SnapshotReceiver<B: Backend> {
 struct ReceiverState<F: SnapshotFiles> {
     /// The number of the last offer.
     offer_number: u64,
-    stage: Stage<F>,
+    stage: ReceiverStage<F>,
     backoff: SnapshotBackoff,
 }
 
 #[derive(Default)]
-enum Stage<F: SnapshotFiles> {
+enum ReceiverStage<F: SnapshotFiles> {
     #[default]
     Idle,
     /// Pieces are arriving.
@@ -75,7 +75,7 @@ impl<B: Backend> SnapshotReceiver<B> {
     ) -> Self {
         let state = ReceiverState {
             offer_number: 0,
-            stage: Stage::Idle,
+            stage: ReceiverStage::Idle,
             backoff: SnapshotBackoff::default(),
         };
         Self { files, notify: Box::new(notify), state: Mutex::new(state) }
@@ -97,22 +97,22 @@ impl<B: Backend> SnapshotReceiver<B> {
 
         let mut state = self.lock();
         match &state.stage {
-            Stage::Busy | Stage::Arrived { .. } => {
+            ReceiverStage::Busy | ReceiverStage::Arrived { .. } => {
                 return Err("another snapshot is being installed: try again".to_owned());
             }
-            Stage::Receiving { term: other, .. } if *other > term => {
+            ReceiverStage::Receiving { term: other, .. } if *other > term => {
                 return Err(format!(
                     "a snapshot from the leader of term {other} is being received"
                 ));
             }
-            Stage::Receiving { .. } | Stage::Idle => {}
+            ReceiverStage::Receiving { .. } | ReceiverStage::Idle => {}
         }
         if let Some(why) = state.backoff.refusal(Instant::now()) {
             return Err(why.to_owned());
         }
 
         // Drop an incomplete snapshot before the file of the new one is created.
-        state.stage = Stage::Idle;
+        state.stage = ReceiverStage::Idle;
         let partial = match self.files.begin() {
             Ok(partial) => partial,
             Err(error) => {
@@ -120,7 +120,7 @@ impl<B: Backend> SnapshotReceiver<B> {
                 return Err(self.reject(state, error));
             }
         };
-        state.stage = Stage::Receiving { term, partial };
+        state.stage = ReceiverStage::Receiving { term, partial };
         state.offer_number += 1;
 
         let receiver = Arc::clone(self);
@@ -145,8 +145,8 @@ impl<B: Backend> SnapshotReceiver<B> {
     ) -> Option<(Position, <B::SnapshotFiles as SnapshotFiles>::Complete, InstallOutcome)> {
         let mut state = self.lock();
         match std::mem::take(&mut state.stage) {
-            Stage::Arrived { at, complete, outcome } => {
-                state.stage = Stage::Busy;
+            ReceiverStage::Arrived { at, complete, outcome } => {
+                state.stage = ReceiverStage::Busy;
                 Some((at, complete, outcome))
             }
             other => {
@@ -168,7 +168,7 @@ impl<B: Backend> SnapshotReceiver<B> {
     fn clean_up(&self, offer_number: u64) {
         let mut state = self.lock();
         if state.offer_number == offer_number {
-            state.stage = Stage::Idle;
+            state.stage = ReceiverStage::Idle;
             // After an installation, the file has been renamed, and nothing is removed.
             self.remove_partial();
         }
@@ -228,7 +228,7 @@ impl<B: Backend> SnapshotSink for InboundSnapshot<B> {
         let mut state = self.receiver.lock();
         let is_current = state.offer_number == self.offer_number;
         let taken = match &mut state.stage {
-            Stage::Receiving { partial, .. } if is_current => {
+            ReceiverStage::Receiving { partial, .. } if is_current => {
                 self.receiver.files.take(partial, piece)
             }
             _ => return Err("a newer snapshot has replaced it".to_owned()),
@@ -259,15 +259,15 @@ impl<B: Backend> InboundSnapshot<B> {
     fn verify(&self) -> Result<Receiver<Result<(), String>>, String> {
         let mut state = self.receiver.lock();
         if state.offer_number != self.offer_number
-            || !matches!(state.stage, Stage::Receiving { .. })
+            || !matches!(state.stage, ReceiverStage::Receiving { .. })
         {
             return Err("a newer snapshot has replaced it".to_owned());
         }
 
         // The verification runs without the lock. `Busy` keeps other snapshots out meanwhile.
-        let before = std::mem::replace(&mut state.stage, Stage::Busy);
+        let before = std::mem::replace(&mut state.stage, ReceiverStage::Busy);
         drop(state);
-        let Stage::Receiving { partial, .. } = before else {
+        let ReceiverStage::Receiving { partial, .. } = before else {
             return Err("it is not being received".to_owned());
         };
         let finished = self.receiver.files.finish(partial, &self.snapshot);
@@ -277,8 +277,11 @@ impl<B: Backend> InboundSnapshot<B> {
         let (sender, outcome) = sync_channel(1);
         let mut state = self.receiver.lock();
         state.backoff.clear();
-        state.stage =
-            Stage::Arrived { at: self.snapshot.at, complete, outcome: InstallOutcome(sender) };
+        state.stage = ReceiverStage::Arrived {
+            at: self.snapshot.at,
+            complete,
+            outcome: InstallOutcome(sender),
+        };
         Ok(outcome)
     }
 }

@@ -156,13 +156,13 @@ impl File {
 
 /// What the process learns about a change that takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Report {
+enum Feedback {
     Success,
     /// The call fails all the same, as when the process crashes before the call returns.
     Failure,
 }
 
-impl Report {
+impl Feedback {
     fn into_result(self) -> io::Result<()> {
         match self {
             Self::Success => Ok(()),
@@ -173,22 +173,22 @@ impl Report {
 
 impl DiskState {
     /// Counts a change. After an error, the change must not take effect.
-    fn change(&mut self, describe: impl FnOnce(&Names) -> String) -> io::Result<Report> {
+    fn change(&mut self, describe: impl FnOnce(&Names) -> String) -> io::Result<Feedback> {
         if let Some(script) = &mut self.script {
             return script.change(describe(&self.names));
         }
 
         match &mut self.changes_left {
-            None => Ok(Report::Success),
+            None => Ok(Feedback::Success),
             Some(0) => Err(process_crashed()),
             Some(left) => {
                 *left -= 1;
-                Ok(if *left > 0 { Report::Success } else { Report::Failure })
+                Ok(if *left > 0 { Feedback::Success } else { Feedback::Failure })
             }
         }
     }
 
-    fn change_file(&mut self, verb: &str, file: usize) -> io::Result<Report> {
+    fn change_file(&mut self, verb: &str, file: usize) -> io::Result<Feedback> {
         self.change(|names| {
             let name = names.iter().find(|(_, named)| **named == file);
             format!("{verb} {}", name.map_or("?", |(name, _)| name))

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
-use super::{DiskState, File, Report, SECTOR_BYTES, SimDisk, set_name};
+use super::{DiskState, Feedback, File, SECTOR_BYTES, SimDisk, set_name};
 
 /// What a write does when the disk is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,7 +105,7 @@ fn failed() -> io::Error {
 
 impl Script {
     /// Counts a change. After an error, the change must not take effect.
-    pub(super) fn change(&mut self, operation: String) -> io::Result<Report> {
+    pub(super) fn change(&mut self, operation: String) -> io::Result<Feedback> {
         let nth = self.changes;
         self.changes += 1;
 
@@ -120,9 +120,9 @@ impl Script {
             _ if is_next_to_fail => false,
             (Some(at), _) if nth >= at => nth == at,
             (_, Some((at, takes_effect))) if nth == at => takes_effect,
-            _ => return Ok(Report::Success),
+            _ => return Ok(Feedback::Success),
         };
-        if takes_effect && !is_sync { Ok(Report::Failure) } else { Err(failed()) }
+        if takes_effect && !is_sync { Ok(Feedback::Failure) } else { Err(failed()) }
     }
 
     pub(super) fn read(&mut self, bytes: usize) -> io::Result<()> {

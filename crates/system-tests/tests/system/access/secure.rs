@@ -10,7 +10,7 @@ use kv_client::{
     BackupOptions, Client, Config, Connection, ConnectionError, Credentials, Deadline,
 };
 use kv_proto::auth::{AuthCommand, AuthError, ROOT};
-use kv_proto::keyring::{KeyringCommand, Stage};
+use kv_proto::keyring::{KeyringCommand, KeyringStage};
 use kv_proto::{Range, Rpc, RpcError};
 use kv_testkit::programs::{CALM_TIMING, server};
 use kv_testkit::{Cluster, TIMEOUT, programs, rejected, run, wait_for, wait_for_ok, wait_until};
@@ -110,7 +110,7 @@ fn read(cluster: &Cluster, config: &Config) -> Result<Connection, String> {
     Ok(connection)
 }
 
-pub(crate) fn wait_for_stage(client: &mut Client, stage: Stage) {
+pub(crate) fn wait_for_stage(client: &mut Client, stage: KeyringStage) {
     wait_for("the next stage", || (client.keyring_status().ok()?.stage == stage).then_some(()));
 }
 
@@ -284,7 +284,7 @@ fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
     assert_eq!(early.rpc_error(), Some(AuthError::Unconfirmed.into()));
 
     cluster.restart_as(3, node(&cluster, 3, &[]));
-    wait_for_stage(&mut client, Stage::Trusted);
+    wait_for_stage(&mut client, KeyringStage::Trusted);
     let new = issue(&cluster, &mut client, ROOT).0;
     for file in [&old, &new] {
         read(&cluster, &config(&dir, Some(file))).unwrap();
@@ -293,7 +293,7 @@ fn a_rotation_waits_for_every_member_and_ends_old_certificates_and_tokens() {
     let mut client =
         Client::with_config(client.endpoints().all(), config(&dir, Some(&new))).unwrap();
     client.change_keyring(KeyringCommand::FinishRotation).unwrap();
-    wait_for_stage(&mut client, Stage::Settled);
+    wait_for_stage(&mut client, KeyringStage::Settled);
     wait_for("the end of the old certificates", || {
         let trusted = cluster.data_dir(1).join("tls/node-ca.crt");
         kv_client::tls::inspect(&old_node, None, Some(&trusted), None).unwrap().client_problem?;
@@ -395,7 +395,8 @@ fn a_plaintext_cluster_takes_no_step_early_and_sends_no_key_in_plaintext() {
     let mut plain = cluster.client();
     assert_eq!(plain.join_token().unwrap_err().rpc_error(), Some(AuthError::NoAuthority.into()));
 
-    let steps = [("accept", "dial", Stage::Collected), ("dial", "require", Stage::Settled)];
+    let steps =
+        [("accept", "dial", KeyringStage::Collected), ("dial", "require", KeyringStage::Settled)];
     for (step, next, stage) in steps {
         for id in 1..=2 {
             cluster.stop(id);

@@ -4,7 +4,7 @@ use std::fs;
 
 use kv_client::{Client, Credentials};
 use kv_proto::auth::{AuthCommand, ROOT};
-use kv_proto::keyring::{KeyringCommand, Stage};
+use kv_proto::keyring::{KeyringCommand, KeyringStage};
 use kv_proto::log_feed::{EntryContent, LogCall, LogEntry};
 use kv_proto::{ClusterCommand, LogCommand, Rpc, RpcReply, Setting};
 use kv_testkit::users::enable_auth;
@@ -50,12 +50,12 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
 
     let mut keys = authority_keys(&cluster);
     client.change_keyring(KeyringCommand::Rotate).unwrap();
-    wait_for_stage(&mut client, Stage::Trusted);
+    wait_for_stage(&mut client, KeyringStage::Trusted);
     keys.extend(authority_keys(&cluster));
     let new = config(&dir, Some(&issue(&cluster, &mut client, ROOT).0));
     let mut client = Client::with_config([&address], new.clone()).unwrap();
     client.change_keyring(KeyringCommand::FinishRotation).unwrap();
-    wait_for_stage(&mut client, Stage::Settled);
+    wait_for_stage(&mut client, KeyringStage::Settled);
 
     put(&mut client, "by the new authority");
     archive.wait_for(put_with_token("by a key from the log"));
