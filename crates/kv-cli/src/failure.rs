@@ -158,9 +158,9 @@ impl From<kv_client::Error> for Failure {
     }
 }
 
-impl From<kv_migrate::Error> for Failure {
-    fn from(error: kv_migrate::Error) -> Self {
-        use kv_migrate::Error;
+impl From<etcd_migrate::Error> for Failure {
+    fn from(error: etcd_migrate::Error) -> Self {
+        use etcd_migrate::Error;
 
         match error {
             Error::Usage(why) | Error::Source(Problem::MoreOpen, why) => Self::Usage(why),

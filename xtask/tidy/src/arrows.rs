@@ -70,7 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
     ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags", "units", "text-file"]),
     (
-        "kv-migrate",
+        "etcd-migrate",
         &[
             "kv-client",
             "kv-doctor",
@@ -172,7 +172,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv-connect",
             "kv-doctor",
             "kv-undo",
-            "kv-migrate",
+            "etcd-migrate",
             "kv-store",
             "wire",
             "etcd-file",
@@ -258,7 +258,7 @@ const BINCODE_HOME: &str = "wire";
 /// to test it, and for S3. Everything else is built on threads; examples and tests may show how to
 /// call it.
 const RUNTIME_HOMES: [&str; 6] =
-    ["kv-gateway", "kv-http2", "kv-cli", "kv-migrate", "kv-testkit", "kv-backup"];
+    ["kv-gateway", "kv-http2", "kv-cli", "etcd-migrate", "kv-testkit", "kv-backup"];
 
 /// The async runtimes, and the libraries that need one.
 const RUNTIMES: [&str; 7] = ["tokio", "async-std", "smol", "hyper", "hyper-util", "axum", "tonic"];

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use kv_migrate::checks::Check;
+use etcd_migrate::checks::Check;
 use units::whole;
 
 use super::migrate::SourceArgs;

@@ -5,10 +5,10 @@ use std::env;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use etcd_migrate::Access;
 use kv_client::Credentials;
 use kv_client::kv_proto::auth::{AuthError, MAX_PASSWORD_BYTES, Secret};
 use kv_connect::password::{self, LoginArgs, first_line};
-use kv_migrate::Access;
 
 use super::shown;
 use crate::args::auth::NewPassword;

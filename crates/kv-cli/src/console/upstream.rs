@@ -7,13 +7,13 @@
 use std::io;
 use std::time::Duration;
 
+use etcd_migrate::http2::{self, Connection};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, Response, StatusCode};
 use hyper::body::Bytes;
 use kv_client::kv_proto::auth::{AuthError, Secret};
 use kv_client::kv_proto::{ExitCode, RpcError};
 use kv_client::{Client, Config};
-use kv_migrate::http2::{self, Connection};
 use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use etcd_migrate::Etcd;
+use etcd_migrate::checks::{self, SourceView};
+use etcd_migrate::source::Source;
+use etcd_migrate::survey::Survey;
 use kv_client::kv_proto::Setting;
-use kv_migrate::Etcd;
-use kv_migrate::checks::{self, SourceView};
-use kv_migrate::source::Source;
-use kv_migrate::survey::Survey;
 use serde::Serialize;
 
 use super::concerns::{self, Row};

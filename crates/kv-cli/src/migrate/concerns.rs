@@ -1,6 +1,6 @@
 //! Prints what the checks of a migration have found.
 
-use kv_migrate::checks::{Concern, Severity};
+use etcd_migrate::checks::{Concern, Severity};
 use serde::Serialize;
 
 use crate::failure::Failure;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::thread;
 
+use etcd_migrate::Follower;
+use etcd_migrate::compare::Differences;
+use etcd_migrate::mirror::{self, Event, Options};
 use kv_client::Client;
-use kv_migrate::Follower;
-use kv_migrate::compare::Differences;
-use kv_migrate::mirror::{self, Event, Options};
 
 use crate::args::migrate::MirrorArgs;
 use crate::failure::Failure;

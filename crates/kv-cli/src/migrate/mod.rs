@@ -1,4 +1,4 @@
-//! `migrate`: runs a cluster as the standby of an etcd. The crate `kv-migrate` does the work, and
+//! `migrate`: runs a cluster as the standby of an etcd. The crate `etcd-migrate` does the work, and
 //! these modules print its results.
 
 mod check;
@@ -11,9 +11,9 @@ mod switch;
 
 use std::io::Write;
 
+use etcd_migrate::{Etcd, Writer};
 use kv_client::Client;
 use kv_client::kv_proto::ExitCode;
-use kv_migrate::{Etcd, Writer};
 
 use crate::args::invocation::Invocation;
 use crate::args::migrate::{MigrateAction, SourceArgs};

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use kv_migrate::switch::{Destination, OldAddress};
+use etcd_migrate::switch::{Destination, OldAddress};
 use serde::Serialize;
 
 use super::concerns::Row;

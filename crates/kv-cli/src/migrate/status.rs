@@ -3,9 +3,9 @@
 use std::io::Write;
 use std::time::Duration;
 
+use etcd_migrate::checks::{self, Concern, StandbyView};
 use kv_client::Client;
 use kv_client::kv_proto::standby::{Phase, Standby};
-use kv_migrate::checks::{self, Concern, StandbyView};
 use serde::Serialize;
 
 use super::concerns::{self, Row};

@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use etcd_migrate::checks::{Check, Concern};
+use etcd_migrate::switch::{Destination, Doubt, Loss, Survey, Switch, Thaw};
 use kv_client::Client;
 use kv_client::kv_proto::standby::{Phase, Problem};
-use kv_migrate::checks::{Check, Concern};
-use kv_migrate::switch::{Destination, Doubt, Loss, Survey, Switch, Thaw};
 
 use super::concerns;
 use super::opening::{AddressRow, Outcome};
@@ -258,7 +258,7 @@ impl<'a> Run<'a> {
         output::note("running the checks, which may read all keys of each member");
         let found = self.switch.check(skipped, &self.args.assume_down, observe_with_settings);
         self.concerns = found.map_err(|error| match (phase, &error) {
-            (Phase::Mirroring, kv_migrate::Error::Source(Problem::Unreachable, _)) => {
+            (Phase::Mirroring, etcd_migrate::Error::Source(Problem::Unreachable, _)) => {
                 let promote = self.command("promote");
                 Failure::from(error).with_advice(format!(
                     "{SOURCE_ADVICE}. Only if the source is gone for good, run: {promote}"
@@ -288,7 +288,10 @@ impl<'a> Run<'a> {
     }
 
     /// Runs a step that relies on the drain. If that is gone, no alarm may be left behind.
-    fn confirm(&mut self, step: fn(&mut Switch) -> kv_migrate::Result<()>) -> Result<(), Failure> {
+    fn confirm(
+        &mut self,
+        step: fn(&mut Switch) -> etcd_migrate::Result<()>,
+    ) -> Result<(), Failure> {
         let Err(error) = step(&mut self.switch) else { return Ok(()) };
 
         Err(match self.switch.thaw_if_mirroring() {
@@ -326,7 +329,7 @@ impl<'a> Run<'a> {
                 Ok(Some(status)) if status.success() => return Ok(None),
                 Ok(Some(status)) => return Err(self.stop_failed(&status.to_string(), before)),
                 Err(error) => {
-                    return Err(self.left_frozen(kv_migrate::Error::other(error.to_string())));
+                    return Err(self.left_frozen(etcd_migrate::Error::other(error.to_string())));
                 }
             }
             if report_at.take_if(|time| *time < Instant::now()).is_some() {
@@ -399,7 +402,7 @@ impl<'a> Run<'a> {
 
     fn cancel(&mut self) -> Result<Thaw, Failure> {
         self.switch.cancel().map_err(|error| match error {
-            kv_migrate::Error::Source(..) => Failure::from(error).with_advice(format!(
+            etcd_migrate::Error::Source(..) => Failure::from(error).with_advice(format!(
                 "the source may still be frozen: {SOURCE_ADVICE}, and cancel again. Only if the \
                  source is gone for good, run: {}",
                 self.command("promote")

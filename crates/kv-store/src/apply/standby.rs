@@ -3,7 +3,7 @@
 //! Each step makes all its checks before its first change. A step edits a copy of the [`Standby`]
 //! state, which is stored only if the step succeeds.
 //!
-//! The store does not verify that the source is frozen or gone. `kv-migrate` does that.
+//! The store does not verify that the source is frozen or gone. `etcd-migrate` does that.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use etcd_migrate::source::{Pair, Scan, Selection, Source};
 use kv_client::kv_proto::{Import, ImportedChange, Limits, Revision};
-use kv_migrate::source::{Pair, Scan, Selection, Source};
 
 use crate::escape;
 use crate::failure::Failure;
@@ -91,8 +91,8 @@ pub(super) fn missed_writes(
 
 #[cfg(test)]
 mod tests {
-    use kv_migrate::Error;
-    use kv_migrate::source::{Lease, TakePair};
+    use etcd_migrate::Error;
+    use etcd_migrate::source::{Lease, TakePair};
 
     use super::*;
 

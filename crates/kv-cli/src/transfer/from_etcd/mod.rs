@@ -24,12 +24,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use etcd_migrate::source::{Pair, Scan, Selection, Source};
+use etcd_migrate::{Etcd, checks, compare};
 use kv_client::Client;
 use kv_client::kv_proto::{
     Import, ImportedChange, LeaseCommand, LeaseId, Limits, Range, Revision, Setting, lease,
 };
-use kv_migrate::source::{Pair, Scan, Selection, Source};
-use kv_migrate::{Etcd, checks, compare};
 use serde::Serialize;
 
 use self::snapshot::Snapshot;

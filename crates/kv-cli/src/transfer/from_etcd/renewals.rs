@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kv_migrate::Etcd;
+use etcd_migrate::Etcd;
 
 use crate::failure::Failure;
 

@@ -6,8 +6,8 @@ use std::io::Read;
 use std::path::Path;
 
 use etcd_file::{Auth, ReadError, Reader};
-use kv_migrate::Error;
-use kv_migrate::source::{Lease, Pair, Scan, Selection, Source, TakePair};
+use etcd_migrate::Error;
+use etcd_migrate::source::{Lease, Pair, Scan, Selection, Source, TakePair};
 
 use crate::failure::Failure;
 use crate::output;

@@ -722,14 +722,14 @@ fn an_open_listener_of_a_running_standby_is_reported_and_stops_the_mirror() {
     mirror.wait_for_log("both stores are equal");
 
     let mut bob = Client::with_config(standby.endpoints(), files.config("bob")).unwrap();
-    let access = kv_migrate::Access {
+    let access = etcd_migrate::Access {
         ca_file: Some(files.pki.path("ca.crt")),
         cert_file: Some(files.pki.path("bob.crt")),
         key_file: Some(files.pki.path("bob.key")),
         login: None,
     };
-    let mut etcd = kv_migrate::Etcd::new(&source.endpoints(), &access).unwrap();
-    let mut exposures = || kv_migrate::exposure::find(&mut etcd, &mut bob).unwrap();
+    let mut etcd = etcd_migrate::Etcd::new(&source.endpoints(), &access).unwrap();
+    let mut exposures = || etcd_migrate::exposure::find(&mut etcd, &mut bob).unwrap();
     assert_eq!(exposures(), Vec::<String>::new());
 
     let extra = free_address();

@@ -307,7 +307,7 @@ fn a_change_that_did_not_fit_is_logged_and_remembered_across_restarts() {
     let mut source = stores.source.client();
     source.put(OVERSIZED_KEY, b"1").unwrap();
     source.delete(OVERSIZED_KEY).unwrap();
-    let seen = |stores: &Stores| kv_migrate::misfits::seen(&mut stores.standby.client()).unwrap();
+    let seen = |stores: &Stores| etcd_migrate::misfits::seen(&mut stores.standby.client()).unwrap();
     assert_eq!(seen(&stores), Vec::<String>::new());
 
     let proxy = SourceProxy::start(stores.source.client_address(1), drop);
