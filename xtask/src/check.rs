@@ -55,7 +55,7 @@ fn find_package(given: &str) -> Result<String, Failure> {
     let output = String::from_utf8_lossy(&output.stdout);
     let names: Vec<_> = output.lines().filter_map(|line| line.split_whitespace().next()).collect();
 
-    // A shell completes the name of a crate to its path, as in `crates/kv-store/`.
+    // A shell completes the name of a crate to its path, as in `crates/store/kv-store/`.
     let last_component = given.trim_end_matches('/').rsplit('/').next().unwrap_or(given);
     let wanted = last_component.replace('_', "-");
 

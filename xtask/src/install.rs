@@ -27,7 +27,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 
     for program in PROGRAMS {
         let mut install = workspace::cargo(&["install", "--locked", "--path"]);
-        install.arg(workspace::source_path("crates").join(program));
+        install.arg(workspace::source_path(&workspace::crate_directory(program)?));
 
         // A relative path in the options refers to the user's working directory.
         workspace::succeed(install.args(arguments).current_dir("."))?;

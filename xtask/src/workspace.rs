@@ -115,6 +115,17 @@ pub fn root() -> &'static Path {
     package.parent().unwrap_or(package)
 }
 
+/// The directories in `crates`. A crate depends only on its own layer and on those before it.
+pub const LAYERS: [&str; 8] =
+    ["base", "raft", "store", "client", "etcd", "server", "tools", "test"];
+
+/// Returns the directory of a crate, relative to the root.
+pub fn crate_directory(name: &str) -> Result<String, Failure> {
+    let mut candidates = LAYERS.iter().map(|layer| format!("crates/{layer}/{name}"));
+    let found = candidates.find(|directory| source_path(directory).exists());
+    found.ok_or_else(|| Failure::new(format!("there is no crate {name}")))
+}
+
 /// Returns the path of a file of the repository.
 pub fn source_path(relative: &str) -> PathBuf {
     root().join(relative)

@@ -206,7 +206,8 @@ impl Installer {
 fn dependency_lines(metadata: &Metadata) -> Result<Vec<String>, Failure> {
     let libraries = libraries()?.into_iter().filter(|it| !INTERNAL.contains(&it.as_str()));
     let line = |library: String| {
-        let readme = metadata.workspace_root.join(format!("crates/{library}/README.md"));
+        let directory = metadata.workspace_root.join(workspace::crate_directory(&library)?);
+        let readme = directory.join("README.md");
         line_of(readme.as_std_path(), &format!("{library} = "))
     };
     libraries.map(line).collect()

@@ -1,5 +1,5 @@
 //! Mutation campaigns: inject bugs into a copy of the sources, and check that tests find them.
-//! The bugs are the patches in `crates/raft-sim/mutations`; the sources themselves have none.
+//! The bugs are the patches in `crates/test/raft-sim/mutations`; the sources themselves have none.
 //!
 //! The copy is in the target directory, and cargo builds it there. It shares only the external
 //! dependencies with the workspace.
@@ -31,7 +31,7 @@ use xtask::failure::{Context, Failure};
 use xtask::workspace::{self, succeed};
 
 /// What cargo needs to build a member of the workspace.
-const COPIED: [&str; 5] = ["Cargo.toml", "Cargo.lock", "crates", "fuzz", "xtask"];
+const COPIED: [&str; 4] = ["Cargo.toml", "Cargo.lock", "crates", "xtask"];
 
 /// A part of the name of the test in which the simulations look for the bugs of etcd.
 const ETCD_TEST: &str = "bugs_of_etcd";
@@ -226,7 +226,7 @@ fn apply(patch: &Patch, folder: &Path) -> Result<(), Failure> {
 /// Describes the hunk that git names in `errors`, and how to fix it.
 fn does_not_apply(patch: &Patch, errors: &str) -> String {
     let Patch { name, text, .. } = patch;
-    let file = format!("crates/raft-sim/mutations/{name}.patch");
+    let file = format!("crates/test/raft-sim/mutations/{name}.patch");
     let failed = errors.lines().find_map(|line| {
         let (source, line) = line.strip_prefix("error: patch failed: ")?.rsplit_once(':')?;
         Some((source, hunk(text, source, line)?))
@@ -323,7 +323,7 @@ mod tests {
         let first = files(&copy.join("first")).expect("the files");
         assert_eq!(files(&copy.join("second")), Ok(first));
 
-        let election = copy.join("first/crates/raft-core/src/election.rs");
+        let election = copy.join("first/crates/raft/raft-core/src/election.rs");
         let election = fs::read_to_string(election).expect("a file");
         assert!(election.contains("mutations::is_on(\"double-vote\")"));
 

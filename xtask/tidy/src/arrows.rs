@@ -1,254 +1,18 @@
-//! Allowed dependencies between the crates, and restrictions on a few external libraries.
+//! The rule for dependencies between the crates, and restrictions on a few external libraries.
+//!
+//! A crate depends only on its own [layer](LAYERS) and on those before it. Tests may use any crate.
 //!
 //! An *arrow* is one edge of the dependency graph, from a crate to a crate that it uses.
 
+use std::collections::BTreeMap;
+
 use cargo_metadata::{DependencyKind, Metadata, Package};
+use xtask::workspace::LAYERS;
 
 use super::Finding;
 
-/// For every crate, the crates of this workspace that it may depend on. Dependencies of tests are
-/// not restricted.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("wire", &[]),
-    ("wire-tls", &["wire", "text-file"]),
-    ("handoff", &[]),
-    ("addresses", &[]),
-    ("allocator", &[]),
-    ("durable-fs", &[]),
-    ("pacing", &[]),
-    ("platform", &[]),
-    ("shared-features", &[]),
-    ("text-file", &[]),
-    ("units", &[]),
-    ("flags", &["kv-proto", "addresses", "units", "text-file"]),
-    ("etcd-file", &["kv-proto", "kv-store"]),
-    ("etcd-messages", &[]),
-    ("raft-core", &[]),
-    // Users of the core depend on it for their tests, so it stays as light as the core.
-    ("raft-core-sim", &["raft-core"]),
-    ("raft-storage", &["raft-core", "wire", "handoff", "durable-fs"]),
-    ("raft-lifecycle", &["raft-core"]),
-    (
-        "raft-net-tcp",
-        &["raft-core", "raft-lifecycle", "wire", "wire-tls", "addresses", "durable-fs", "pacing"],
-    ),
-    (
-        "raft-node",
-        &[
-            "wire",
-            "addresses",
-            "handoff",
-            "durable-fs",
-            "pacing",
-            "raft-core",
-            "raft-lifecycle",
-            "raft-storage",
-            "raft-net-tcp",
-        ],
-    ),
-    ("raft-node-sim", &["raft-core", "raft-core-sim", "raft-storage", "raft-node"]),
-    ("kv-proto", &["wire"]),
-    // The store shares the abstraction of a disk with the log.
-    ("kv-store", &["kv-proto", "raft-storage"]),
-    ("kv-activity", &["kv-proto"]),
-    (
-        "kv-node",
-        &[
-            "allocator",
-            "kv-activity",
-            "wire",
-            "handoff",
-            "addresses",
-            "flags",
-            "raft-core",
-            "raft-storage",
-            "raft-node",
-            "kv-proto",
-            "kv-store",
-        ],
-    ),
-    ("kv-client", &["kv-proto", "wire", "wire-tls", "addresses", "pacing"]),
-    ("kv-connect", &["kv-client", "addresses", "durable-fs", "flags", "units", "text-file"]),
-    (
-        "etcd-migrate",
-        &[
-            "kv-client",
-            "kv-doctor",
-            "wire",
-            "etcd-file",
-            "etcd-messages",
-            "addresses",
-            "units",
-            "text-file",
-        ],
-    ),
-    ("kv-undo", &["kv-proto", "units"]),
-    ("kv-limits", &["kv-proto"]),
-    ("kv-doctor", &["kv-client", "kv-limits", "flags", "units"]),
-    (
-        "kv-console",
-        &[
-            "kv-proto",
-            "kv-store",
-            "kv-client",
-            "kv-activity",
-            "kv-doctor",
-            "kv-undo",
-            "raft-core",
-            "raft-node",
-        ],
-    ),
-    (
-        "kv-gateway",
-        &[
-            "kv-limits",
-            "allocator",
-            "kv-proto",
-            "kv-node",
-            "wire",
-            "wire-tls",
-            "pacing",
-            "etcd-file",
-            "etcd-messages",
-        ],
-    ),
-    // The client port passes HTTP connections to the gateway.
-    (
-        "kv-port",
-        &[
-            "wire",
-            "wire-tls",
-            "handoff",
-            "pacing",
-            "raft-core",
-            "raft-node",
-            "kv-proto",
-            "kv-store",
-            "kv-node",
-            "kv-gateway",
-        ],
-    ),
-    // Each library defines the names of its own files.
-    ("kv-data-dir", &["flags", "raft-storage", "raft-net-tcp", "raft-node", "kv-store"]),
-    (
-        "kv-server",
-        &[
-            "shared-features",
-            "allocator",
-            "wire",
-            "wire-tls",
-            "handoff",
-            "addresses",
-            "durable-fs",
-            "pacing",
-            "platform",
-            "flags",
-            "raft-core",
-            "raft-lifecycle",
-            "raft-storage",
-            "raft-net-tcp",
-            "raft-node",
-            "kv-proto",
-            "kv-store",
-            "kv-client",
-            "etcd-file",
-            "kv-console",
-            "kv-data-dir",
-            "kv-gateway",
-            "kv-limits",
-            "kv-port",
-            "kv-node",
-            "units",
-            "text-file",
-        ],
-    ),
-    // `kv-store` verifies the snapshots that are saved.
-    (
-        "kv-cli",
-        &[
-            "shared-features",
-            "kv-activity",
-            "kv-client",
-            "kv-connect",
-            "kv-doctor",
-            "kv-undo",
-            "etcd-migrate",
-            "kv-store",
-            "wire",
-            "etcd-file",
-            "addresses",
-            "durable-fs",
-            "platform",
-            "flags",
-            "units",
-            "text-file",
-        ],
-    ),
-    (
-        "kv-backup",
-        &[
-            "shared-features",
-            "allocator",
-            "kv-client",
-            "kv-connect",
-            "kv-store",
-            "etcd-file",
-            "durable-fs",
-            "flags",
-            "pacing",
-            "platform",
-            "units",
-            "text-file",
-        ],
-    ),
-    ("test-budget", &[]),
-    // No part of the product may depend on it: see its documentation.
-    ("mutations", &[]),
-    (
-        "raft-sim",
-        &[
-            "raft-core",
-            "raft-storage",
-            "raft-node",
-            "raft-node-sim",
-            "kv-proto",
-            "kv-store",
-            "kv-node",
-            "handoff",
-            "flags",
-            "mutations",
-            "units",
-        ],
-    ),
-    ("raft-model", &["raft-core", "flags", "mutations", "units"]),
-    // The product may use the kit only as a dev-dependency.
-    ("kv-testkit", &["wire", "kv-proto", "kv-client", "kv-gateway", "kv-server"]),
-    ("system-tests", &["xtask", "kv-testkit", "kv-client", "kv-gateway", "flags", "units"]),
-    (
-        "raft-fuzz",
-        &[
-            "wire",
-            "raft-core",
-            "raft-storage",
-            "raft-net-tcp",
-            "raft-node-sim",
-            "kv-proto",
-            "kv-store",
-            "kv-gateway",
-        ],
-    ),
-    ("xtask", &[]),
-    (
-        "xtask-bench",
-        &["xtask", "kv-testkit", "kv-client", "kv-proto", "etcd-messages", "flags", "units"],
-    ),
-    ("xtask-cluster", &["xtask", "kv-testkit", "flags", "units"]),
-    ("xtask-release", &["xtask"]),
-    ("xtask-sim", &["xtask", "mutations"]),
-    ("xtask-stress", &["xtask"]),
-    ("xtask-tidy", &["xtask"]),
-    ("hot-paths", &["raft-core", "raft-storage", "raft-net-tcp", "kv-proto", "kv-store"]),
-];
+/// The layer of each crate of the workspace, as an index of [`LAYERS`].
+type Layers<'a> = BTreeMap<&'a str, usize>;
 
 /// The only crate that may depend on `bincode`. That project has ended, so replacing it must stay
 /// easy.
@@ -279,23 +43,23 @@ struct Arrow<'a> {
 
 pub(crate) fn check(metadata: &Metadata) -> Vec<Finding> {
     let packages = metadata.workspace_packages();
-    let members: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();
+    let manifest = |package: &Package| {
+        let path = &package.manifest_path;
+        path.strip_prefix(&metadata.workspace_root).unwrap_or(path).to_string()
+    };
 
     let mut findings = Vec::new();
+    let mut layers = Layers::new();
     for package in &packages {
-        let manifest = package.manifest_path.strip_prefix(&metadata.workspace_root);
-        let manifest = manifest.unwrap_or(&package.manifest_path).as_str();
-        let mut report = |what| findings.push(Finding::new(manifest, 1, what));
+        match layer(&manifest(package)) {
+            Ok(layer) => layers.extend([(package.name.as_str(), layer)]),
+            Err(what) => findings.push(Finding::new(&manifest(package), 1, what)),
+        }
+    }
 
-        if let Err(what) = allowed_dependencies(&package.name) {
-            report(what);
-            continue;
-        }
-        for arrow in arrows(package) {
-            if let Some(what) = broken_rule(arrow, &members) {
-                report(what);
-            }
-        }
+    for package in &packages {
+        let broken = arrows(package).filter_map(|arrow| broken_rule(arrow, &layers));
+        findings.extend(broken.map(|what| Finding::new(&manifest(package), 1, what)));
     }
     findings
 }
@@ -309,16 +73,17 @@ fn arrows(package: &Package) -> impl Iterator<Item = Arrow<'_>> {
     })
 }
 
-/// Returns the crates that `name` may depend on.
-fn allowed_dependencies(name: &str) -> Result<&'static [&'static str], String> {
-    let row = ARROWS.iter().find(|(from, _)| *from == name);
-    row.map(|(_, to)| *to).ok_or_else(|| {
-        format!("`{name}` is a new crate: say in xtask/tidy/src/arrows.rs whom it may know")
-    })
+/// Returns the layer of the crate with this manifest. The tools in `xtask` count as tests.
+fn layer(manifest: &str) -> Result<usize, String> {
+    let in_crates = manifest.strip_prefix("crates/");
+    let directory = in_crates.map_or(Some("test"), |path| path.split('/').next());
+
+    let layer = LAYERS.iter().position(|layer| Some(*layer) == directory);
+    layer.ok_or_else(|| format!("a crate belongs in one of the directories {LAYERS:?}"))
 }
 
 /// Returns the message if this dependency violates a rule.
-fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
+fn broken_rule(arrow: Arrow<'_>, layers: &Layers<'_>) -> Option<String> {
     let Arrow { from, to, .. } = arrow;
 
     if to == "bincode" && from != BINCODE_HOME {
@@ -345,31 +110,37 @@ fn broken_rule(arrow: Arrow<'_>, members: &[&str]) -> Option<String> {
         return Some(format!("`raft-core` depends on `{to}`, and may depend on nothing"));
     }
 
-    let allowed = allowed_dependencies(from).unwrap_or_default();
-    let is_broken = members.contains(&to) && !allowed.contains(&to);
-    is_broken.then(|| format!("`{from}` must not know `{to}`"))
+    // External libraries have no layer.
+    let (own, other) = (*layers.get(from)?, *layers.get(to)?);
+    (other > own).then(|| {
+        format!("`{from}` in `{}` depends on `{to}` in the later `{}`", LAYERS[own], LAYERS[other])
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MEMBERS: [&str; 6] =
-        ["wire", "raft-core", "raft-storage", "kv-store", "raft-sim", "raft-model"];
-
     fn rule(from: &str, to: &str, kind: &str) -> Option<String> {
+        let placed = |name| {
+            let directory = xtask::workspace::crate_directory(name).ok()?;
+            Some((name, layer(&directory).unwrap()))
+        };
+        let layers = [from, to].into_iter().filter_map(placed).collect();
+
         let arrow =
             Arrow { from, to, is_for_tests: kind == "tests", is_optional: kind == "optional" };
-        broken_rule(arrow, &MEMBERS)
+        broken_rule(arrow, &layers)
     }
 
     #[test]
-    fn the_arrows_of_the_design_are_allowed_and_no_others() {
+    fn a_crate_depends_only_on_its_own_layer_and_on_earlier_ones() {
         assert_eq!(rule("raft-storage", "raft-core", ""), None);
-        assert!(rule("kv-store", "raft-core", "").is_some());
-        assert!(rule("raft-storage", "raft-storage", "optional").is_some());
+        assert_eq!(rule("raft-storage", "wire", ""), None);
+        assert!(rule("raft-storage", "kv-proto", "").is_some());
+        assert!(rule("kv-server", "kv-cli", "optional").is_some());
         assert_eq!(rule("kv-store", "redb", ""), None);
-        assert_eq!(rule("kv-store", "raft-core", "tests"), None);
+        assert_eq!(rule("raft-storage", "kv-proto", "tests"), None);
     }
 
     #[test]
@@ -423,8 +194,9 @@ mod tests {
 
     #[test]
     fn a_crate_that_nobody_placed_is_an_error() {
-        assert_eq!(allowed_dependencies("kv-proto"), Ok(["wire"].as_slice()));
-        assert!(allowed_dependencies("kv-new").is_err());
+        assert_eq!(layer("crates/raft/raft-core/Cargo.toml"), Ok(1));
+        assert_eq!(layer("xtask/tidy/Cargo.toml"), Ok(LAYERS.len() - 1));
+        assert!(layer("crates/misc/kv-new/Cargo.toml").is_err());
     }
 
     #[test]

@@ -9,15 +9,15 @@ use super::outline::Outline;
 
 /// The source directories of the crates whose top-level modules must form layers.
 const LAYERED: [&str; 9] = [
-    "crates/kv-cli/src/",
-    "crates/kv-client/src/",
-    "crates/kv-data-dir/src/",
-    "crates/kv-gateway/src/",
-    "crates/kv-port/src/",
-    "crates/kv-node/src/",
-    "crates/kv-server/src/",
-    "crates/raft-driver/src/",
-    "crates/raft-node/src/",
+    "crates/tools/kv-cli/src/",
+    "crates/client/kv-client/src/",
+    "crates/server/kv-data-dir/src/",
+    "crates/server/kv-gateway/src/",
+    "crates/server/kv-port/src/",
+    "crates/store/kv-node/src/",
+    "crates/server/kv-server/src/",
+    "crates/raft/raft-driver/src/",
+    "crates/raft/raft-node/src/",
 ];
 
 /// The imports between the top-level modules of the layered crates.
@@ -106,7 +106,7 @@ mod tests {
     fn circles(files: &[(&str, &str)]) -> Vec<String> {
         let mut imports = Imports::default();
         for (file, source) in files {
-            imports.add(&format!("crates/kv-server/src/{file}"), source);
+            imports.add(&format!("crates/server/kv-server/src/{file}"), source);
         }
         imports
             .circles()
@@ -121,7 +121,10 @@ mod tests {
         let b = ("b.rs", "\nfn b() { crate::c::c() }\n");
         let to_a = ("c.rs", "use crate::a::A;\n");
         let expected = ["a/mod.rs:1", "b.rs:2", "c.rs:1"];
-        assert_eq!(circles(&[a, b, to_a]), expected.map(|it| format!("crates/kv-server/src/{it}")));
+        assert_eq!(
+            circles(&[a, b, to_a]),
+            expected.map(|it| format!("crates/server/kv-server/src/{it}"))
+        );
 
         let only_in_tests = ("c.rs", "// crate::a\n#[cfg(test)]\nuse crate::a::A;\n");
         assert_eq!(circles(&[a, b, only_in_tests]), [""; 0]);

@@ -192,10 +192,10 @@ mod tests {
     #[test]
     fn crate_roots_and_tests_are_told_from_other_files() {
         let metadata = metadata().expect("cargo metadata");
-        assert!(is_crate_root("crates/wire/src/lib.rs", &metadata));
-        assert!(!is_crate_root("crates/wire/src/frame.rs", &metadata));
-        assert!(!is_test("crates/wire/src/frame.rs"));
-        assert!(is_test("crates/wire/tests/some.rs"));
-        assert!(is_test("crates/wire/src/frame/tests.rs"));
+        assert!(is_crate_root("crates/base/wire/src/lib.rs", &metadata));
+        assert!(!is_crate_root("crates/base/wire/src/frame.rs", &metadata));
+        assert!(!is_test("crates/base/wire/src/frame.rs"));
+        assert!(is_test("crates/base/wire/tests/some.rs"));
+        assert!(is_test("crates/base/wire/src/frame/tests.rs"));
     }
 }

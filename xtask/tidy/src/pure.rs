@@ -7,10 +7,10 @@ use super::outline::Outline;
 
 /// Directories whose code must be deterministic.
 const PURE: [&str; 4] = [
-    "crates/raft-core/src/",
-    "crates/raft-lifecycle/src/",
-    "crates/raft-driver/src/replica/",
-    "crates/kv-node/src/replica/",
+    "crates/raft/raft-core/src/",
+    "crates/raft/raft-lifecycle/src/",
+    "crates/raft/raft-driver/src/replica/",
+    "crates/store/kv-node/src/replica/",
 ];
 
 /// Names that reach outside, or whose behaviour differs from run to run.
@@ -28,7 +28,7 @@ const IMPURE: [&str; 10] = [
 ];
 
 /// The rest of this folder may also have hash tables, and the error type of its host.
-const NODE: &str = "crates/kv-node/src/";
+const NODE: &str = "crates/store/kv-node/src/";
 const ALLOWED_IN_NODE: [&str; 3] = ["std::io", "HashMap", "HashSet"];
 
 /// Finds impure names in the file at `path`, outside of its tests.
@@ -76,18 +76,18 @@ mod tests {
     #[test]
     fn an_impure_name_is_found_only_in_pure_code() {
         let source = "// Instant\nuse std::time::Instant;\n#[cfg(test)]\nuse std::fs;\n";
-        let found = check("crates/kv-node/src/replica/a.rs", source);
+        let found = check("crates/store/kv-node/src/replica/a.rs", source);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        let expected = "crates/kv-node/src/replica/a.rs:2: `Instant` in code that must be pure: \
+        let expected = "crates/store/kv-node/src/replica/a.rs:2: `Instant` in code that must be pure: \
                         pass its result in as an input";
         assert_eq!(found, [expected]);
-        assert_eq!(check("crates/kv-server/src/server.rs", source), []);
+        assert_eq!(check("crates/server/kv-server/src/server.rs", source), []);
     }
 
     #[test]
     fn a_node_may_have_hash_tables_but_no_socket_or_thread() {
         let source = "use std::collections::HashMap;\nuse std::net;\nuse std::{mem, thread};\n";
-        assert_eq!(check("crates/kv-node/src/watches/hub.rs", source).len(), 2);
-        assert_eq!(check("crates/kv-node/src/replica/mod.rs", source).len(), 3);
+        assert_eq!(check("crates/store/kv-node/src/watches/hub.rs", source).len(), 2);
+        assert_eq!(check("crates/store/kv-node/src/replica/mod.rs", source).len(), 3);
     }
 }

@@ -23,7 +23,7 @@ enum Membership {
 pub(crate) fn check(metadata: &Metadata) -> Result<Vec<Finding>, Failure> {
     let missing =
         missing_features(&tree(&["--package", SHARED_FEATURES])?, &tree(&["--workspace"])?);
-    let manifest = format!("crates/{SHARED_FEATURES}/Cargo.toml");
+    let manifest = format!("crates/base/{SHARED_FEATURES}/Cargo.toml");
     let mut findings: Vec<_> =
         missing.into_iter().map(|what| Finding::new(&manifest, 1, what)).collect();
 

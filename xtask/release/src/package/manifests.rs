@@ -23,7 +23,7 @@ pub(super) fn rename_workspace(file: &Path, libraries: &[String]) -> Result<(), 
     manifest.remove("profile");
 
     let workspace = section(&mut manifest, "workspace")?;
-    workspace.insert("members".into(), vec!["crates/*"].into());
+    workspace.insert("members".into(), vec!["crates/*/*"].into());
     workspace.remove("default-members");
 
     let dependencies = section(workspace, "dependencies")?;

@@ -71,11 +71,11 @@ pub(crate) fn run() -> Result<(), Failure> {
 /// has no others, so a dependency on another one fails.
 pub(crate) fn libraries() -> Result<Vec<String>, Failure> {
     let mut git = Command::new("git");
-    git.args(["ls-files", "-z", ":(glob)crates/*/Cargo.toml"]).current_dir(workspace::root());
+    git.args(["ls-files", "-z", ":(glob)crates/*/*/Cargo.toml"]).current_dir(workspace::root());
 
     let mut libraries = Vec::new();
     for file in output_of(&mut git)?.split_terminator('\0') {
-        let name = file.trim_start_matches("crates/").trim_end_matches("/Cargo.toml");
+        let name = file.rsplit('/').nth(1).unwrap_or(file);
         if name != SERVER && manifests::has_own_version(&source_path(file))? {
             libraries.push(name.to_owned());
         }
@@ -98,7 +98,9 @@ fn make_renamed_copy(copy: &Path) -> Result<Vec<Package>, Failure> {
     // Only tracked files, so that no local data or key can end up in a package.
     let mut git = Command::new("git");
     git.args(["ls-files", "-z", "Cargo.toml", "Cargo.lock"]).current_dir(workspace::root());
-    git.args(libraries.iter().map(|library| format!("crates/{library}")));
+    for library in &libraries {
+        git.arg(workspace::crate_directory(library)?);
+    }
     for file in output_of(&mut git)?.split_terminator('\0') {
         copy_file(&source_path(file), &copy.join(file))?;
     }
@@ -107,7 +109,7 @@ fn make_renamed_copy(copy: &Path) -> Result<Vec<Package>, Failure> {
 
     let mut packages = Vec::new();
     for library in &libraries {
-        let directory = copy.join("crates").join(library);
+        let directory = copy.join(workspace::crate_directory(library)?);
         let package = manifests::rename_library(&directory.join("Cargo.toml"), library)?;
 
         let page = directory.join("README.md");

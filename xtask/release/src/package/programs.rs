@@ -13,8 +13,8 @@ use xtask::workspace::{self, Profile, source_path, succeed};
 use super::{Package, copy_file, read, rustdoc};
 use crate::dist::{extract, temporary_directory, write};
 
-const GUIDE: &str = "crates/raft-node/src/guide/first-node.md";
-const CLIENT: &str = "crates/kv-client/examples/tls.rs";
+const GUIDE: &str = "crates/raft/raft-node/src/guide/first-node.md";
+const CLIENT: &str = "crates/client/kv-client/examples/tls.rs";
 
 /// The manifest of the programs, up to their dependencies on the packages.
 const MANIFEST: &str = r#"
