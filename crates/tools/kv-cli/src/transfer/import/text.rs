@@ -82,7 +82,7 @@ fn checked(number: u64, line: &[u8]) -> Result<&str, String> {
         ));
     }
 
-    // The mark would become a part of a name, and every other character beyond ASCII is garbled too.
+    // The mark would become a part of a name. All other text beyond ASCII is garbled too.
     if line.starts_with("\u{ef}\u{bb}\u{bf}") {
         return Err(format!(
             "line {number} starts with a garbled byte order mark: the file was converted to UTF-8 \
