@@ -168,18 +168,21 @@ impl Encoding {
             Self::Utf16BigEndian => String::from_utf16be(&line),
         };
 
-        // `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters.
-        let has_appended_ascii =
-            matches!(line[..], [.., before, b'\n'] if before.is_ascii_graphic());
-
         match text {
             // UTF-32 begins like UTF-16, and has zeros next to each letter.
-            Ok(text) if !text.contains('\0') && !has_appended_ascii => Ok(text.into_bytes()),
+            Ok(text) if !text.contains('\0') && !has_appended_ascii(&line) => Ok(text.into_bytes()),
             _ => Err(invalid(
                 "the file starts as UTF-16, but this line is invalid: save it as UTF-8",
             )),
         }
     }
+}
+
+/// `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters in UTF-16.
+fn has_appended_ascii(line: &[u8]) -> bool {
+    let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
+    let last_bytes = line.trim_ascii_end().last_chunk::<3>();
+    line.ends_with(b"\n") && last_bytes.is_some_and(|bytes| bytes.iter().all(is_printable))
 }
 
 fn invalid(message: impl Into<String>) -> io::Error {

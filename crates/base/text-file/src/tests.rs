@@ -60,13 +60,21 @@ fn invalid_utf_16_is_an_error_of_its_line() {
     let half_of_a_pair = &b"\xff\xfea\0\n\0\0\xd8\n\0b\0"[..];
     let cut_off = b"\xfe\xff\0a\0\n\0";
     let with_appended_ascii = b"\xff\xfea\0\n\0B=2\n";
-    for file in [half_of_a_pair, cut_off, with_appended_ascii] {
+    let appended_by_cmd = b"\xff\xfea\0\n\0B=22\r\n";
+    for file in [half_of_a_pair, cut_off, with_appended_ascii, appended_by_cmd] {
         assert_rejected(file, "line 2: the file starts as UTF-16");
     }
     assert_eq!(lines(half_of_a_pair)[2], Ok(b"b".into()));
 
     let utf_32 = b"\xff\xfe\0\0a\0\0\0";
     assert_rejected(utf_32, "line 1: the file starts as UTF-16");
+}
+
+#[test]
+fn a_last_character_that_has_the_byte_of_a_newline_is_no_appended_text() {
+    for file in utf_16("\u{feff}a=\u{4e0a}") {
+        assert_eq!(decode(&file).unwrap(), "a=\u{4e0a}");
+    }
 }
 
 #[test]
