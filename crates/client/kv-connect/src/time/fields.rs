@@ -1,7 +1,8 @@
 //! [`Fields`]: the day, the time of day and the zone, as a text has them.
 //!
-//! A text is ISO 8601, or else has the form `[DAY] TIME [AM|PM] [ZONE] [YEAR]`. jiff parses each
-//! part. It has no parser for the abbreviation of a zone, which `date` prints.
+//! A text is ISO 8601, or else has the form `[DAY] TIME [AM|PM] [ZONE]`. The year may also follow
+//! the time. jiff parses each part. It has no parser for the abbreviation of a zone, which `date`
+//! prints.
 
 use jiff::civil::{Date, Time};
 use jiff::fmt::strtime::{self, Meridiem};
@@ -48,8 +49,9 @@ impl Fields {
         };
         let mut after: Vec<_> = after.split([' ', '[', ']']).filter(|it| !it.is_empty()).collect();
 
-        // `date` prints the year last, and people write "14:05 yesterday".
-        let end_of_day = after.pop_if(|last| is_digits(last) || parse_day(last).is_ok());
+        // `date` and `git log` print the year after the time, and people write "14:05 yesterday".
+        let end_of_day = after.iter().position(|word| is_digits(word) || parse_day(word).is_ok());
+        let end_of_day = end_of_day.map(|position| after.remove(position));
         let day = parse_day(&format!("{before} {}", end_of_day.unwrap_or_default()))?;
 
         let meridiem = after.first().and_then(|word| strtime::parse("%p", word).ok()?.meridiem());

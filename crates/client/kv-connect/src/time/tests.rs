@@ -55,6 +55,9 @@ fn every_way_to_write_a_moment_gives_the_same_time() {
         "Saturday 26 December 2026 02:05:00 PM CET",
         "Saturday, 26 December, 2026 02:05:00 PM CET",
         "2026-12-26T14:05:00,000000000+01:00",
+        // From git log and openssl.
+        "Sat Dec 26 14:05:00 2026 +0100",
+        "Dec 26 13:05:00 2026 GMT",
         // From kubectl.
         "2026-12-26T13:05:00Z",
         "Sat, 26 Dec 2026 14:05:00 +0100",
