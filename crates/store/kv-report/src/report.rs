@@ -18,7 +18,7 @@ use kv_proto::admin::Alarm;
 use kv_proto::log_feed::ArchiveProblem;
 use kv_proto::quota::{MAX_CHILDREN, QuotaSummary};
 use kv_proto::{Alarms, MemberProfiles, MemberRecords};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits::{Limit, Resource};
 use crate::operation_counts::OperationCounts;
@@ -251,11 +251,18 @@ pub struct PortReport {
 #[serde(default)]
 pub struct RecentReport {
     /// The upper bound of the 99th percentile of log syncs, or 0 with too few of them.
+    #[serde(deserialize_with = "upper_bound")]
     pub sync_p99_seconds: f64,
     /// The upper bound of the syncs that have taken much of the last half minute, or 0.
+    #[serde(deserialize_with = "upper_bound")]
     pub sustained_sync_seconds: f64,
     /// How often a timeout on this node has left it without a leader.
     pub leader_losses: u64,
+}
+
+/// The last bucket of a histogram has an infinite bound, which JSON writes as `null`.
+fn upper_bound<'de, D: Deserializer<'de>>(json: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(json)?.unwrap_or(f64::INFINITY))
 }
 
 /// The part of the node in consensus.
@@ -485,8 +492,11 @@ mod tests {
         report.log.syncs = durations.clone();
         report.peers.push(PeerReport { round_trips: durations.clone(), ..PeerReport::default() });
         report.clients.requests.push(RequestReport { operation: "put", durations });
+        report.recent.sync_p99_seconds = f64::INFINITY;
+        report.recent.sustained_sync_seconds = f64::INFINITY;
 
         assert_eq!(sent(&report).peers.len(), 1);
+        assert_eq!(sent(&report).recent, report.recent);
     }
 
     #[test]
