@@ -347,12 +347,15 @@ pub(super) fn status(client: &mut Client) -> Result<KeyringOutput, Failure> {
 /// Returns the status, and the members that have not confirmed its stage.
 fn progress(client: &mut Client) -> Result<(KeyringStatus, Vec<u64>), Failure> {
     let status = client.keyring_status()?;
-    let members = if status.stage == KeyringStage::Unused { Vec::new() } else { members(client)? };
-    let waiting = members
-        .iter()
-        .map(|member| member.id)
-        .filter(|id| !status.confirmed.contains(id))
-        .collect();
+    if status.stage == KeyringStage::Unused {
+        return Ok((status, Vec::new()));
+    }
+
+    // This request is retried. A node closes its connections in each stage of a rotation.
+    let membership = client.membership()?.reply;
+    let members = membership.voters.into_iter().chain(membership.learners);
+    let mut waiting: Vec<_> = members.filter(|id| !status.confirmed.contains(id)).collect();
+    waiting.sort_unstable();
     Ok((status, waiting))
 }
 
