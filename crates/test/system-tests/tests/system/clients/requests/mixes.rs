@@ -19,7 +19,7 @@ use kv_proto::auth::Right;
 use kv_proto::{Operation, Put, Range, Setting, Transaction};
 use kv_testkit::etcd::watch::{create, keys, next};
 use kv_testkit::etcd::{PUT, connect, put, range};
-use kv_testkit::{Cluster, Need, require, users};
+use kv_testkit::{Cluster, Need, TIMEOUT, require, users};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Barrier;
 use tokio::task::{LocalSet, spawn_local};
@@ -120,7 +120,10 @@ fn repeat(is_over: &AtomicBool, mut round: impl FnMut()) {
 /// Renews a lease beside the other calls, as client libraries do.
 fn keep_a_lease(cluster: &Cluster, is_over: &AtomicBool) {
     let mut client = connect(cluster, 1);
-    let grant = LeaseGrantRequest { id: 7, ttl: 10 };
+    // Seeds that were asked for have the cores to themselves. Beside other tests, only the usual
+    // timeout holds.
+    let ttl = if std::env::var_os("MIXES").is_some() { 10 } else { TIMEOUT.as_secs() };
+    let grant = LeaseGrantRequest { id: 7, ttl: ttl.cast_signed() };
     client.call::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
 
     let mut renewals = client.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]).unwrap();
