@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::{DiskState, NodeStatus, Role};
-use kv_report::Report;
+use kv_report::{Report, StandbyProgress};
 
 use crate::details::Details;
 use crate::survey::Survey;
@@ -23,6 +23,8 @@ pub struct Observation {
     pub cut_off: Vec<u64>,
     /// The learners according to any node, because a learner may be unable to report its role.
     pub learners: Vec<u64>,
+    /// The standby according to the cluster itself. It counts only if no node has sent a report.
+    pub standby: Option<StandbyProgress>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
     /// The commit index has advanced since an earlier observation.
@@ -44,6 +46,7 @@ impl Observation {
             details,
             cut_off: Vec::new(),
             learners: Vec::new(),
+            standby: None,
             has_read: false,
             has_committed: false,
         }

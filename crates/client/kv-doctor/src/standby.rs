@@ -8,8 +8,9 @@ use kv_client::kv_proto::standby::{Phase, Problem};
 use kv_report::{LastComparison, StandbyProgress};
 use serde::Serialize;
 
-use crate::details::{Details, reports};
+use crate::details::reports;
 use crate::finding::{Availability, Finding};
+use crate::observation::Observation;
 
 /// The alert `QuorateStandbyLagging` uses the same limit.
 const MAX_LAG_SECONDS: f64 = 60.0;
@@ -56,10 +57,13 @@ pub struct StandbyReport {
 
 impl StandbyReport {
     /// Returns `None` unless the cluster is a closed standby.
-    pub(crate) fn of(details: &[Details]) -> Option<Self> {
+    pub(crate) fn of(seen: &Observation) -> Option<Self> {
+        let details = &seen.details;
+
         // To a node that is cut off, a working mirror looks dead.
-        let (_, latest) = reports(details).max_by_key(|(_, it)| it.raft.applied_index)?;
-        let standby = latest.standby.filter(StandbyProgress::is_closed)?;
+        let latest = reports(details).max_by_key(|(_, it)| it.raft.applied_index);
+        let standby = latest.map_or(seen.standby, |(_, it)| it.standby);
+        let standby = standby.filter(StandbyProgress::is_closed)?;
 
         let is_exposed = |it: StandbyProgress| it.is_closed() && it.is_more_open;
         let exposed = reports(details).filter(|(_, it)| it.standby.is_some_and(is_exposed));

@@ -61,7 +61,7 @@ pub struct Verdict {
 impl Verdict {
     pub fn of(seen: &Observation) -> Self {
         let leader = seen.leader();
-        let standby = StandbyReport::of(&seen.details);
+        let standby = StandbyReport::of(seen);
 
         let mut findings = Vec::new();
         if leader.is_none() {

@@ -170,6 +170,25 @@ fn a_node_without_a_report_never_passes_for_healthy() {
 }
 
 #[test]
+fn a_standby_without_reports_is_judged_by_its_own_state() {
+    use kv_client::kv_proto::standby::{Phase, Standby};
+
+    let state_in = |phase, is_copying| {
+        let mut cluster = Cluster::healthy(3);
+        cluster.details.clear();
+        cluster.health(1).is_importing = is_copying;
+
+        let mut seen = cluster.observe();
+        let progress = kv_report::StandbyProgress::of(&Standby::default(), None, 0);
+        seen.standby = Some(kv_report::StandbyProgress { phase, is_copying, ..progress });
+        Verdict::of(&seen).state
+    };
+
+    assert_eq!(state_in(Phase::Mirroring, true), Availability::Degraded);
+    assert_eq!(state_in(Phase::Drained, false), Availability::RejectsWrites);
+}
+
+#[test]
 fn a_leader_without_a_quorum_is_no_leader() {
     let unavailable =
         |text, change: fn(&mut Cluster)| expect(Availability::Unavailable, text, change);

@@ -84,17 +84,17 @@ impl StandbyView {
     pub(super) fn health(&self) -> Vec<Concern> {
         let verdict = Verdict::of(&self.observation);
 
-        // A node of 0.5.0 sends no report, so it could hide what would fail this check.
-        let is_too_old = |finding: &Finding| {
+        // A node without a report could hide what would fail this check.
+        let is_unexamined = |finding: &Finding| {
             let mut details = self.observation.details.iter();
-            details.any(|node| finding.node == Some(node.id) && node.is_of_earlier_release())
+            details.any(|node| finding.node == Some(node.id) && node.examined().is_none())
         };
 
         let mut concerns = Vec::new();
         for finding in verdict.findings_apart_from_mirror() {
             let place = finding.place();
             let text = format!("the standby's {place}: {}; {}", finding.problem, finding.remedy);
-            concerns.push(if finding.effect > Availability::Degraded || is_too_old(finding) {
+            concerns.push(if finding.effect > Availability::Degraded || is_unexamined(finding) {
                 Check::Health.failure(text)
             } else {
                 Check::Health.warning(text)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kv_client::kv_proto::{ClusterSettings, Member, Range};
 use kv_client::{Client, ClusterStatus, Config, Connection, Deadline, Error};
 use kv_doctor::{Details, Endpoint, Observation, Survey, Unexamined};
+use kv_report::StandbyProgress;
 
 use super::each_node;
 
@@ -82,7 +83,12 @@ fn ask_nodes(client: &mut Client) -> Result<Observation, Error> {
         None
     };
 
+    // Only a report tells a standby from an ordinary cluster, so ask if there is none.
+    let first = up.first().filter(|_| examined == 0);
+    let standby = first.and_then(|(_, address)| standby_known_to(address, config));
+
     let mut observation = Observation::new(cluster, survey, details);
+    observation.standby = standby;
     observation.learners = learners.unwrap_or_default();
     Ok(observation)
 }
@@ -114,6 +120,12 @@ fn learners_known_to(address: &str, config: &Config) -> Option<Vec<u64>> {
     let mut client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
     let membership = client.membership().ok()?.reply;
     Some(membership.learners)
+}
+
+fn standby_known_to(address: &str, config: &Config) -> Option<StandbyProgress> {
+    let mut client = Client::with_config([address], config.with_timeout(NODE_TIMEOUT)).ok()?;
+    let status = client.standby().ok()?.reply;
+    Some(StandbyProgress::of(&status.standby?, None, status.unix_millis))
 }
 
 /// Returns the ids and client addresses of the nodes that have responded.

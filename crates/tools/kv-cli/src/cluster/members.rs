@@ -65,7 +65,7 @@ fn check_removal(client: &mut Client, id: u64, address: Option<&Address>) -> Res
         ),
         None if status.is_err() && is_disconnected(client, id)? => return Ok(()),
         None => format!(
-            "node {id} seems to be running at {shown}: if this is the right cluster, add that \
+            "node {id} may still be running at {shown}: if this is the right cluster, add that \
              address to the command"
         ),
     };
@@ -163,7 +163,12 @@ fn print_join_command(
         output::note("note: this cluster admits a node only if you append its Raft address here");
     }
 
-    let switch = if details.iter().any(has_open_raft_port) { " --insecure" } else { "" };
+    let is_open = details.iter().any(has_open_raft_port);
+    if !is_open && !is_secure && details.iter().any(kv_doctor::Details::is_of_earlier_release) {
+        output::note("note: add --insecure if the members of 0.5.0 have ports without TLS");
+    }
+
+    let switch = if is_open { " --insecure" } else { "" };
     let command =
         format!("kv-server{switch} --join {contact}{token}{flags} --data-dir DIR --bind {bind}");
     output::result(out, format, &command, &json!({ "command": command }))
