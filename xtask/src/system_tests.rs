@@ -1,4 +1,5 @@
-//! `cargo xtask system-tests`: builds the binaries, and runs the tests in `crates/test/system-tests`.
+//! `cargo xtask system-tests`: builds the binaries, and runs the tests in
+//! `crates/test/system-tests`.
 //!
 //! Cargo alone cannot do that, because a test cannot depend on the binaries of other packages.
 

@@ -78,8 +78,8 @@ mod tests {
         let source = "// Instant\nuse std::time::Instant;\n#[cfg(test)]\nuse std::fs;\n";
         let found = check("crates/store/kv-node/src/replica/a.rs", source);
         let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-        let expected = "crates/store/kv-node/src/replica/a.rs:2: `Instant` in code that must be pure: \
-                        pass its result in as an input";
+        let expected = "crates/store/kv-node/src/replica/a.rs:2: `Instant` in code that must be \
+                        pure: pass its result in as an input";
         assert_eq!(found, [expected]);
         assert_eq!(check("crates/server/kv-server/src/server.rs", source), []);
     }

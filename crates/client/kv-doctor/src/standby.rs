@@ -1,6 +1,7 @@
 //! [`StandbyReport`]: the state of a closed standby, and the findings about its mirror.
 //!
-//! It comes from the reports of the nodes, which need neither a quorum nor a mirror that still runs.
+//! It comes from the reports of the nodes, which need neither a quorum nor a mirror that still
+//! runs.
 
 use std::fmt;
 

@@ -8,9 +8,9 @@
 //! clients --> kv-port (mio) ----------+----> replies back through their wakers
 //! ```
 //!
-//! `raft-driver` provides the event loop, and `kv-node` what a node of the store decides. This crate
-//! gives them flags, threads, files (`kv-data-dir`) and clients (`kv-port`, `kv-gateway`). Each
-//! module imports only those listed after it.
+//! `raft-driver` provides the event loop, and `kv-node` what a node of the store decides. This
+//! crate gives them flags, threads, files (`kv-data-dir`) and clients (`kv-port`, `kv-gateway`).
+//! Each module imports only those listed after it.
 //!
 //! * [`demo`] runs a temporary cluster.
 //! * [`embedded`] runs a node inside another program.

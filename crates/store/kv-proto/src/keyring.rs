@@ -1,8 +1,8 @@
 //! [`Keyring`]: the certificate authorities of a cluster that issues its own certificates.
 //!
 //! The keyring is replicated, and changes by [`KeyringCommand`]s. Whenever all nodes must know
-//! something before any of them acts on it, the keyring waits in a [`KeyringStage`] until every member has
-//! confirmed it:
+//! something before any of them acts on it, the keyring waits in a [`KeyringStage`] until every
+//! member has confirmed it:
 //!
 //! ```text
 //!        a plaintext cluster moves                   a rotation

@@ -8,7 +8,8 @@
 //! 4. The command fails if any request fails, or if `kv-cli bench` cannot read an acknowledged
 //!    write back.
 //!
-//! A [`Shape`] is a workload, a [`System`] runs workloads, and the [`BenchOutput`] prints the table.
+//! A [`Shape`] is a workload, a [`System`] runs workloads, and the [`BenchOutput`] prints the
+//! table.
 
 use std::path::{Path, PathBuf};
 

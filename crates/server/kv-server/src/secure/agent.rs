@@ -2,9 +2,9 @@
 //! replicated list of the cluster's CAs.
 //!
 //! In each round the agent reads the keyring linearizably, saves it, and updates the node's
-//! certificates. Only then does it propose the command that the keyring's [`KeyringStage`] needs from this
-//! node. Every node does the same, so the first proposal wins, and no particular node is needed.
-//! Renewal needs no other node at all.
+//! certificates. Only then does it propose the command that the keyring's [`KeyringStage`] needs
+//! from this node. Every node does the same, so the first proposal wins, and no particular node is
+//! needed. Renewal needs no other node at all.
 //!
 //! While a cluster moves from plaintext to TLS, it has no shared CA, because the private key would
 //! be replicated unencrypted. Each node signs with a *provisional* CA of its own instead, and

@@ -2,8 +2,8 @@
 //!
 //! A node keeps a bounded sample of single events (`sampler`) instead of counters for clients or
 //! prefixes. So neither many clients nor many keys cost memory, any prefix can be examined
-//! afterwards, and the [`ActivityReport`] can be cut to what one user may see. The console and `kv-cli top`
-//! add up the reports of all nodes (`ranking`).
+//! afterwards, and the [`ActivityReport`] can be cut to what one user may see. The console and
+//! `kv-cli top` add up the reports of all nodes (`ranking`).
 //!
 //! The module reads no clock, and never sees the value of a key.
 //!

@@ -1,4 +1,5 @@
-//! Converts the JSON of a request into protobuf, with the help of the [schema](crate::etcd::basics::schema).
+//! Converts the JSON of a request into protobuf, with the help of the
+//! [schema](crate::etcd::basics::schema).
 //!
 //! It follows protobuf's JSON mapping, and writes each field as it is parsed. A tree of JSON values
 //! would lose duplicate fields, and the digits of numbers above 2^53.

@@ -1,4 +1,5 @@
-//! Converts the protobuf of a response into JSON, with the help of the [schema](crate::etcd::basics::schema).
+//! Converts the protobuf of a response into JSON, with the help of the
+//! [schema](crate::etcd::basics::schema).
 //!
 //! Clients depend on the form that etcd's gateway writes: 64-bit numbers are strings, bytes are in
 //! base64, and fields that are 0 or empty are left out.

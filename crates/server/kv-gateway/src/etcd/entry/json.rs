@@ -1,7 +1,8 @@
 //! The API with JSON over HTTP, as etcd's gateway has it: `POST /v3/kv/put`.
 //!
-//! A request is [converted](crate::etcd::encoding::from_json) into a protobuf message, executed like a gRPC call,
-//! and its response is [converted back](crate::etcd::encoding::to_json). The [schema] drives both conversions.
+//! A request is [converted](crate::etcd::encoding::from_json) into a protobuf message, executed
+//! like a gRPC call, and its response is [converted back](crate::etcd::encoding::to_json). The
+//! [schema] drives both conversions.
 //!
 //! [schema]: crate::etcd::basics::schema
 

@@ -1,6 +1,7 @@
 //! The service `ServerReflection`, with which tools such as `grpcurl` discover the API.
 //!
-//! The descriptors are built from the [schema](crate::etcd::basics::schema), with one file for each package.
+//! The descriptors are built from the [schema](crate::etcd::basics::schema), with one file for each
+//! package.
 
 use etcd_messages::{
     ErrorResponse, FileDescriptorResponse, ListServiceResponse, ServerReflectionRequest,

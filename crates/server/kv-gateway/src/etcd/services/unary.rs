@@ -1,5 +1,6 @@
 //! [`Unary`]: the response to a call with one request. A small response goes to its connection
-//! directly, and a large one gets a task that [delivers](crate::etcd::large::delivery) it in slices.
+//! directly, and a large one gets a task that [delivers](crate::etcd::large::delivery) it in
+//! slices.
 
 use std::sync::Arc;
 
