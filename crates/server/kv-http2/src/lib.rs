@@ -3,7 +3,7 @@
 //! With a general library, HTTP/2 costs a request more than replicating it does, and the memory of
 //! stalled streams has no common limit. This server has only what a node needs:
 //!
-//! * [`Session`] is the state of one connection, without its socket: bytes in, bytes out. `frame`,
+//! * `Session` is the state of one connection, without its socket: bytes in, bytes out. `frame`,
 //!   `hpack` and `head` are the formats that it reads and writes.
 //! * [`serve`] moves the bytes, and passes each request to the [`Service`], which may start a task
 //!   for it. All responses that are ready at the same moment leave in one write.
