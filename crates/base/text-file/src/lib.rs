@@ -162,15 +162,19 @@ impl Encoding {
     }
 
     fn to_utf8(self, line: Vec<u8>) -> io::Result<Vec<u8>> {
-        let text = match self {
+        let to_unit = match self {
             Self::Utf8 => return Ok(line),
-            Self::Utf16LittleEndian => String::from_utf16le(&line),
-            Self::Utf16BigEndian => String::from_utf16be(&line),
+            Self::Utf16LittleEndian => u16::from_le_bytes,
+            Self::Utf16BigEndian => u16::from_be_bytes,
         };
 
-        match text {
+        let (pairs, rest) = line.as_chunks();
+        let is_whole = rest.is_empty() && !has_appended_ascii(&line);
+        let units = pairs.iter().copied().map(to_unit);
+
+        match char::decode_utf16(units).collect::<Result<String, _>>() {
             // UTF-32 begins like UTF-16, and has zeros next to each letter.
-            Ok(text) if !text.contains('\0') && !has_appended_ascii(&line) => Ok(text.into_bytes()),
+            Ok(text) if is_whole && !text.contains('\0') => Ok(text.into_bytes()),
             _ => Err(invalid(
                 "the file starts as UTF-16, but this line is invalid: save it as UTF-8",
             )),

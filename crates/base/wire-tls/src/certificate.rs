@@ -287,7 +287,11 @@ impl Name<'_> {
 
         // Nothing is replaced in invalid text, because two names must never become one user.
         let text = match values.last()? {
-            (BMP_STRING, bytes) => String::from_utf16be(bytes).ok()?,
+            (BMP_STRING, bytes) => {
+                let (pairs, []) = bytes.as_chunks() else { return None };
+                let units = pairs.iter().copied().map(u16::from_be_bytes);
+                char::decode_utf16(units).collect::<Result<_, _>>().ok()?
+            }
             (_, bytes) => String::from_utf8(bytes.to_vec()).ok()?,
         };
         Some(text).filter(|text| !text.is_empty())
