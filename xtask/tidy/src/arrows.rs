@@ -111,7 +111,8 @@ fn broken_rule(arrow: Arrow<'_>, layers: &Layers<'_>) -> Option<String> {
     }
 
     // External libraries have no layer.
-    let (own, other) = (*layers.get(from)?, *layers.get(to)?);
+    let own = *layers.get(from)?;
+    let other = *layers.get(to)?;
     (other > own).then(|| {
         format!("`{from}` in `{}` depends on `{to}` in the later `{}`", LAYERS[own], LAYERS[other])
     })
