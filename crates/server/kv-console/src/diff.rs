@@ -44,7 +44,17 @@ pub(crate) fn compare(
     new: Option<&[u8]>,
     secrets: Secrets,
 ) -> Value {
-    let mut diff = Diff::default();
+    compare_within(TIMEOUT, key, old, new, secrets)
+}
+
+fn compare_within(
+    timeout: Duration,
+    key: &[u8],
+    old: Option<&[u8]>,
+    new: Option<&[u8]>,
+    secrets: Secrets,
+) -> Value {
+    let mut diff = Diff { timeout, ..Diff::default() };
     if old == new {
         diff.notes.push("The value is the same.".into());
         return diff.finish();
@@ -159,7 +169,8 @@ struct Diff {
     has_shortened_change: bool,
     hides_secrets: bool,
     has_hidden: bool,
-    /// Set by the first comparison, so that all comparisons of a diff share one [`TIMEOUT`].
+    timeout: Duration,
+    /// Set by the first comparison, so that all comparisons of a diff share one timeout.
     deadline: Option<Instant>,
 }
 
@@ -279,7 +290,7 @@ impl Diff {
     }
 
     fn operations(&mut self, old: &[&str], new: &[&str]) -> Vec<similar::DiffOp> {
-        let deadline = self.deadline.get_or_insert_with(|| Instant::now() + TIMEOUT);
+        let deadline = self.deadline.get_or_insert_with(|| Instant::now() + self.timeout);
         capture_diff_slices_deadline(Algorithm::Myers, old, new, Some(*deadline))
     }
 
@@ -395,8 +406,10 @@ mod tests {
         text
     }
 
+    /// Returns the exact diff, however slow the machine is.
     fn shown(old: impl AsRef<[u8]>, new: impl AsRef<[u8]>) -> String {
-        transcript(&compare(b"key", Some(old.as_ref()), Some(new.as_ref()), Secrets::Hide))
+        let [old, new] = [old.as_ref(), new.as_ref()].map(Some);
+        transcript(&compare_within(Duration::from_hours(1), b"key", old, new, Secrets::Hide))
     }
 
     #[test]
