@@ -142,6 +142,7 @@ impl Service for Waiting {
             advertised_streams: None,
             memory_bytes: 0,
             explain: |_, _| None,
+            keeps_response: |_| false,
         }
     }
 }

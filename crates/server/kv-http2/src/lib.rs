@@ -24,6 +24,7 @@
 
 mod blockage;
 mod body;
+mod check_timer;
 mod frame;
 mod head;
 mod hpack;
@@ -56,10 +57,11 @@ use kv_node::request_memory::{Exhausted, Login, SMALL_REQUEST_BYTES, STALL_CHECK
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, timeout};
 
+use self::check_timer::CheckTimer;
 use self::frame::{Code, StreamId, Violation};
 use self::hpack::{GRPC_OK, GRPC_TYPE, plain};
 use self::pings::Pings;
-use self::session::{EndStream, STOPPING, Session};
+use self::session::{EXCESS_INTERVAL, EndStream, STOPPING, Session};
 use self::throughput::Throughput;
 
 pub use self::body::{Body, Streamed};
@@ -121,8 +123,9 @@ pub async fn serve(
         service,
         head_timeout,
         head_timer: None,
-        upload_timer: None,
-        blockage_timer: None,
+        upload_timer: CheckTimer::new(STALL_CHECK_INTERVAL),
+        blockage_timer: CheckTimer::new(blockage::CHECK_INTERVAL),
+        excess_timer: CheckTimer::new(EXCESS_INTERVAL),
         throughput: Throughput::new(Instant::now()),
     };
 
@@ -213,9 +216,11 @@ struct Connection<S> {
     /// Runs while the handshake, or the head of this stream, is incomplete.
     head_timer: Option<(StreamId, Pin<Box<Sleep>>)>,
     /// Runs while the connection may hold a part of the budget.
-    upload_timer: Option<Pin<Box<Sleep>>>,
+    upload_timer: CheckTimer,
     /// Runs while uploads that wait for memory could block other streams.
-    blockage_timer: Option<Pin<Box<Sleep>>>,
+    blockage_timer: CheckTimer,
+    /// Runs while responses wait beyond the connection's share of memory.
+    excess_timer: CheckTimer,
     throughput: Throughput,
 }
 
@@ -224,8 +229,7 @@ impl<S: Service> Connection<S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.session.lock().grant_windows(self.throughput.bytes_per_round());
         let _ = self.session.poll_flush(context)?;
-        self.poll_upload_timer(context);
-        self.poll_blockage_timer(context);
+        self.poll_checks(context);
 
         let mut session = self.session.lock();
         if session.is_finished() {
@@ -263,35 +267,17 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    fn poll_upload_timer(&mut self, context: &mut Context<'_>) {
+    fn poll_checks(&mut self, context: &mut Context<'_>) {
         let mut session = self.session.lock();
-        while session.may_hold_memory() {
-            let timer =
-                self.upload_timer.get_or_insert_with(|| Box::pin(sleep(STALL_CHECK_INTERVAL)));
-            if timer.as_mut().poll(context).is_pending() {
-                return;
-            }
-
-            self.upload_timer = None;
+        while session.may_hold_memory() && self.upload_timer.is_due(context) {
             session.drop_stalled_uploads();
             session.check_rest();
-            // The windows are adapted in the next turn.
-            context.waker().wake_by_ref();
         }
-    }
-
-    fn poll_blockage_timer(&mut self, context: &mut Context<'_>) {
-        let mut session = self.session.lock();
-        while session.may_be_blocked() {
-            let start = || Box::pin(sleep(blockage::CHECK_INTERVAL));
-            if self.blockage_timer.get_or_insert_with(start).as_mut().poll(context).is_pending() {
-                return;
-            }
-
-            self.blockage_timer = None;
+        while session.may_be_blocked() && self.blockage_timer.is_due(context) {
             session.check_blockage();
-            // A ping is sent in the next turn.
-            context.waker().wake_by_ref();
+        }
+        while session.may_have_excess() && self.excess_timer.is_due(context) {
+            session.check_excess();
         }
     }
 

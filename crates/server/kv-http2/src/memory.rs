@@ -4,11 +4,23 @@
 //!
 //! This count is also separate from the node's memory for responses. HTTP/2 can only reset a
 //! stream, and must not do so because another client's list is large.
+//!
+//! # Kept responses
+//!
+//! A client cannot repeat a write whose response it has lost. So the service may have a response
+//! *kept*, even if its connection is beyond its share. That content is the connection's *excess*.
+//! It is not in this count, or it would make the calls of other clients fail. Three rules bound it:
+//!
+//! * The heap has [promised](Promise) the stream a narrow buffer, and the service passes on more
+//!   at a time only while the heap has memory to spare.
+//! * A connection beyond its share gets no further streams.
+//! * A client that does not read its excess loses it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kv_node::buffers::Buffers;
+use kv_node::buffers::{Buffers, NARROW_BUFFER_BYTES};
+use kv_node::heap_limit::Promise;
 use kv_node::request_memory::{Login, RequestMemory};
 
 /// All connections together may exceed the limit by this much, each with a quarter of what is left.
@@ -26,6 +38,7 @@ const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Memory {
     own_bytes: usize,
+    promised: Promise,
     login: Login,
     sums: Arc<Sums>,
     requests: RequestMemory,
@@ -48,6 +61,7 @@ impl Memory {
     pub fn new(requests: RequestMemory) -> Self {
         Self {
             own_bytes: 0,
+            promised: requests.heap().promise(),
             login: Login::Valid,
             sums: Arc::default(),
             requests,
@@ -57,9 +71,7 @@ impl Memory {
 
     #[must_use]
     pub fn for_connection(&self) -> Self {
-        let requests = self.requests.clone();
-        let sums = Arc::clone(&self.sums);
-        Self { own_bytes: 0, login: Login::Valid, sums, requests, buffers: Buffers::Wide }
+        Self { sums: Arc::clone(&self.sums), ..Self::new(self.requests.clone()) }
     }
 
     /// Returns the budget for the content of requests.
@@ -83,7 +95,7 @@ impl Memory {
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
         // Most connections end here, and need not look at the heap.
-        if self.own_bytes <= OWN_BYTES {
+        if self.own_bytes + self.promised.bytes() <= OWN_BYTES {
             return false;
         }
 
@@ -96,9 +108,11 @@ impl Memory {
             Login::Valid => {
                 let left_bytes =
                     max_bytes.saturating_add(share(EXCESS_BYTES)).saturating_sub(self.all_bytes());
-                (OWN_BYTES.max(left_bytes / 4), max_bytes)
+                (left_bytes / 4, max_bytes)
             }
-            Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),
+            Login::Missing => {
+                (OWN_BYTES_WITHOUT_LOGIN.saturating_sub(self.promised.bytes()), max_bytes / 4)
+            }
         };
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes
     }
@@ -111,6 +125,14 @@ impl Memory {
     pub(crate) fn remove(&mut self, bytes: usize) {
         self.own_bytes -= bytes;
         self.sum().fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_kept_response(&mut self) {
+        self.promised.add(NARROW_BUFFER_BYTES);
+    }
+
+    pub(crate) fn remove_kept_response(&mut self) {
+        self.promised.remove(NARROW_BUFFER_BYTES);
     }
 
     pub(crate) fn all_bytes(&self) -> usize {

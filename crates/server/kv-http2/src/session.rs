@@ -8,7 +8,7 @@
 //! 1. A stream is in `streams` from its head to the end of its response, or to its reset. If the
 //!    server has reset it, later frames are dropped: they may have been in flight (section 5.1).
 //! 2. `memory` has the `head_bytes` and `response_bytes` of all streams, and `inflow` counts
-//!    their `upload`.
+//!    their `upload`. Unsent content without `response_bytes` is [excess](crate::memory).
 //! 3. A stream with unsent bytes and space in its own window is in `sendable`.
 //!
 //! # Window probes
@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::mem::take;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use hyper::body::{Buf, Bytes};
 use hyper::{HeaderMap, StatusCode};
@@ -50,9 +51,13 @@ const KEPT_OUTPUT_BYTES: usize = 4 << 10;
 /// The memory of a stream with its task, roughly.
 const STREAM_BYTES: usize = 4 << 10;
 
-/// Content of this size is never dropped, so an ordinary write always gets its result. It adds
-/// little to the memory for which its stream was admitted.
+/// Content of this size is never dropped, so a busy client keeps renewing its leases. It adds little
+/// to the memory for which its stream was admitted.
 const SHORT_CONTENT_BYTES: usize = 1 << 10;
+
+/// In each such interval, a client must read as much as one part in this many of its excess.
+pub(crate) const EXCESS_INTERVAL: Duration = Duration::from_secs(4);
+const EXCESS_PARTS: usize = 16;
 
 /// How many more requests may be reset than are answered, besides all that may be open at a time.
 const MAX_EARLY_RESETS: usize = 10_000;
@@ -87,6 +92,9 @@ pub struct Limits {
     /// Returns the fields of a response that explains why a request with these fields is rejected.
     /// Without one, the request is reset.
     pub explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
+    /// Returns whether the response to a request is kept for a client that reads, even beyond
+    /// `memory_bytes`. While the heap may run short, its stream must hold at most a narrow buffer.
+    pub keeps_response: fn(&Head) -> bool,
 }
 
 /// A limit that a request exceeds, with its value.
@@ -128,6 +136,8 @@ pub(crate) struct Session {
     probe: Option<[u8; 8]>,
     /// Streams that wait for their turn to send.
     sendable: VecDeque<StreamId>,
+    /// The content that has left `sendable` since the last check. `None` while there is no excess.
+    sent_since_excess_bytes: Option<usize>,
     output: Vec<u8>,
     is_socket_full: bool,
     /// The task that writes the output.
@@ -179,7 +189,10 @@ struct Stream {
     has_lost_content: bool,
 
     has_response: bool,
+    is_kept: bool,
     unsent: Bytes,
+    /// The same content was unsent at the last check of the excess.
+    is_overdue: bool,
     /// The bytes that the client still takes. Its settings can make this negative.
     window_bytes: i64,
     is_in_sendable: bool,
@@ -223,6 +236,7 @@ impl Session {
             initial_window_bytes: window_bytes,
             probe: None,
             sendable: VecDeque::new(),
+            sent_since_excess_bytes: None,
             output,
             is_socket_full: false,
             connection: None,
@@ -344,6 +358,10 @@ impl Session {
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         self.memory.remove(stream.head_bytes + stream.response_bytes);
+        if stream.is_kept {
+            self.memory.remove_kept_response();
+        }
+
         self.inflow.forget(&stream.upload);
         wake(&mut stream.reader);
         if self.sendable.len() > 2 * self.streams.len() {
@@ -530,9 +548,14 @@ impl Session {
                     missing_bytes,
                     head_bytes,
                     window_bytes,
+                    is_kept: (self.limits.keeps_response)(&request),
                     ..Stream::default()
                 };
+
                 self.memory.add(head_bytes);
+                if stream.is_kept {
+                    self.memory.add_kept_response();
+                }
                 self.streams.insert(id, stream);
                 requests.push((id, request));
             }
@@ -938,9 +961,15 @@ impl Session {
         }
 
         let is_short = content.len() <= SHORT_CONTENT_BYTES;
-        if !is_short && self.memory.is_exhausted(self.limits.memory_bytes) {
-            // The request was executed, so the code must not invite a retry (section 8.7).
-            self.reset(id, Code::InternalError);
+        if is_short || !self.memory.is_exhausted(self.limits.memory_bytes) {
+            stream.response_bytes = content.len();
+            self.memory.add(content.len());
+        } else if stream.is_kept {
+            self.sent_since_excess_bytes.get_or_insert(0);
+            // The connection starts its checks, although no output may follow.
+            wake(&mut self.connection);
+        } else {
+            self.drop_response(id);
             return false;
         }
 
@@ -951,12 +980,40 @@ impl Session {
             self.output.reserve(frames_bytes.min(self.memory.buffers.limit(FULL_OUTPUT_BYTES)));
         }
 
-        stream.response_bytes = content.len();
-        self.memory.add(content.len());
         stream.unsent = content;
+        stream.is_overdue = false;
         stream.queue(id, &mut self.sendable);
         self.send_waiting();
         false
+    }
+
+    fn drop_response(&mut self, id: StreamId) {
+        // The request was executed, so the code must not deny that (section 8.7). etcd's clients
+        // resume a watch after this one.
+        self.reset(id, Code::InternalError);
+    }
+
+    pub(crate) fn may_have_excess(&self) -> bool {
+        self.sent_since_excess_bytes.is_some()
+    }
+
+    /// Drops the excess of a client that has read too little in the last [`EXCESS_INTERVAL`].
+    pub(crate) fn check_excess(&mut self) {
+        let sent_bytes = self.sent_since_excess_bytes.take().unwrap_or(0);
+
+        let mut overdue = Vec::new();
+        let mut overdue_bytes = 0;
+        for (id, stream) in self.streams.iter_mut().filter(|(_, stream)| stream.has_excess()) {
+            self.sent_since_excess_bytes = Some(0);
+            if std::mem::replace(&mut stream.is_overdue, true) {
+                overdue.push(*id);
+                overdue_bytes += stream.unsent.len();
+            }
+        }
+
+        if sent_bytes * EXCESS_PARTS < overdue_bytes {
+            overdue.into_iter().for_each(|id| self.drop_response(id));
+        }
     }
 
     /// Is ready when all content is in the output. After a reset it never is: the task is aborted.
@@ -1010,6 +1067,9 @@ impl Session {
             wake(&mut self.connection);
             stream.unsent.advance(count);
             stream.queue(id, &mut self.sendable);
+            if let Some(sent_bytes) = &mut self.sent_since_excess_bytes {
+                *sent_bytes += count;
+            }
 
             if stream.unsent.is_empty() {
                 // An empty rest would still hold all of the memory.
@@ -1030,6 +1090,10 @@ impl Stream {
         let Some(missing_bytes) = self.missing_bytes else { return true };
         self.missing_bytes = missing_bytes.checked_sub(bytes as u64);
         self.missing_bytes.is_some_and(|missing_bytes| missing_bytes == 0 || !is_last)
+    }
+
+    fn has_excess(&self) -> bool {
+        !self.unsent.is_empty() && self.response_bytes == 0
     }
 
     /// Keeps invariant 3.

@@ -18,8 +18,13 @@ use crate::*;
 /// Responds with the fields and the content of the request.
 struct Echo;
 
-pub(crate) const LIMITS: Limits =
-    Limits { streams: 200, advertised_streams: None, memory_bytes: 64 << 20, explain: |_, _| None };
+pub(crate) const LIMITS: Limits = Limits {
+    streams: 200,
+    advertised_streams: None,
+    memory_bytes: 64 << 20,
+    explain: |_, _| None,
+    keeps_response: |_| false,
+};
 
 impl Service for Echo {
     fn limits(&self) -> Limits {
@@ -430,21 +435,74 @@ fn answers_that_are_not_fetched_stay_within_the_limit() {
 }
 
 #[test]
-fn a_connection_without_memory_keeps_the_results_of_ordinary_writes() {
+fn a_connection_without_memory_keeps_short_responses() {
     let mut session = Session::new(Memory::default(), LIMITS);
     let mut requests = Vec::new();
     let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
     session.receive(&opened, &mut requests).unwrap();
 
-    let (write, _) = requests.pop().unwrap();
+    let (renewal, _) = requests.pop().unwrap();
     let large = Bytes::from(vec![0; 1 << 20]);
     for (id, _) in &requests {
         session.send_data(*id, large.clone());
     }
     assert!(!session.has_stream(requests.last().unwrap().0));
 
-    session.send_data(write, Bytes::from(vec![0; 100]));
-    assert!(session.has_stream(write));
+    session.send_data(renewal, Bytes::from(vec![0; 100]));
+    assert!(session.has_stream(renewal));
+}
+
+/// Returns a session with 200 kept responses of 1 MiB, most of them beyond its share, and the last.
+fn session_with_excess(memory: &Memory) -> (Session, StreamId) {
+    let limits = Limits { keeps_response: |_| true, ..LIMITS };
+    let mut session = Session::new(memory.for_connection(), limits);
+    let mut requests = Vec::new();
+    let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&opened, &mut requests).unwrap();
+
+    let response = Bytes::from(vec![0; 1 << 20]);
+    for (id, _) in &requests {
+        session.send_data(*id, response.clone());
+    }
+    assert!(requests.iter().all(|(id, _)| session.has_stream(*id)));
+    (session, requests.last().unwrap().0)
+}
+
+#[test]
+fn kept_responses_do_not_take_the_share_of_another_connection() {
+    let memory = Memory::default();
+    let _hoarder = session_with_excess(&memory);
+
+    let mut requests = Vec::new();
+    let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    Session::new(memory.for_connection(), LIMITS).receive(&opened, &mut requests).unwrap();
+
+    assert_eq!(requests.len(), 200);
+}
+
+#[test]
+fn only_a_client_that_reads_too_little_loses_kept_responses() {
+    for (read_mib, is_kept) in [(0_u32, false), (1, false), (16, true)] {
+        let (mut session, last) = session_with_excess(&Memory::default());
+        session.check_excess();
+        assert!(session.has_stream(last));
+
+        let mut updates = Vec::new();
+        let more = (read_mib << 20).max(1).to_be_bytes();
+        for id in [0].into_iter().chain((1..400).step_by(2)) {
+            crate::frame::put(&mut updates, WINDOW_UPDATE, 0, id, &more);
+        }
+        session.receive(&updates, &mut Vec::new()).unwrap();
+        while !session.output().is_empty() {
+            session.on_written(session.output().len());
+        }
+
+        session.check_excess();
+        assert_eq!(session.has_stream(last), is_kept, "{read_mib} MiB");
+        session.check_excess();
+        session.check_excess();
+        assert!(!session.may_have_excess());
+    }
 }
 
 #[test]

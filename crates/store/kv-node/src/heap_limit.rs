@@ -8,6 +8,8 @@
 //! make calls wait also leave room for its [`Allowance`]. Those that reject calls do not, because
 //! most connections stay idle.
 //!
+//! A call that was admitted needs memory for its response later. That [`Promise`] counts as used.
+//!
 //! Only a binary with the allocator [`allocator::Counting`] has this limit.
 
 use std::sync::Arc;
@@ -47,6 +49,7 @@ struct Counts {
     node_bytes: AtomicU64,
     wide_connections: AtomicU64,
     allowed_bytes: AtomicU64,
+    promised_bytes: AtomicU64,
 }
 
 /// The buffers of a connection, which count until this is dropped.
@@ -57,12 +60,21 @@ pub struct Allowance {
     buffers: Buffers,
 }
 
+/// Memory that is not allocated yet, but counts as used until this is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct Promise {
+    counts: Arc<Counts>,
+    bytes: usize,
+}
+
 impl Default for HeapLimit {
     fn default() -> Self {
         Self(Arc::new(Counts {
             node_bytes: AtomicU64::new(u64::MAX),
             wide_connections: AtomicU64::new(0),
             allowed_bytes: AtomicU64::new(0),
+            promised_bytes: AtomicU64::new(0),
         }))
     }
 }
@@ -83,6 +95,11 @@ impl HeapLimit {
         let buffers = if is_wide { Buffers::Wide } else { Buffers::Narrow };
         self.0.allowed_bytes.fetch_add(allowance_bytes(buffers), Relaxed);
         Allowance { counts: Arc::clone(&self.0), buffers }
+    }
+
+    /// Returns an empty promise, which can [grow](Promise::add).
+    pub fn promise(&self) -> Promise {
+        Promise { counts: Arc::clone(&self.0), bytes: 0 }
     }
 
     /// Returns whether this much memory is left beside the allowances.
@@ -126,7 +143,9 @@ impl HeapLimit {
     #[inline]
     fn left_bytes(&self) -> u64 {
         let limit_bytes = limit_bytes(self.0.node_bytes.load(Relaxed));
-        allocator::live_bytes().map_or(u64::MAX, |bytes| limit_bytes.saturating_sub(bytes))
+        let promised_bytes = self.0.promised_bytes.load(Relaxed);
+        let left_bytes = |live_bytes| limit_bytes.saturating_sub(live_bytes + promised_bytes);
+        allocator::live_bytes().map_or(u64::MAX, left_bytes)
     }
 }
 
@@ -150,6 +169,28 @@ impl Drop for Allowance {
     fn drop(&mut self) {
         self.counts.allowed_bytes.fetch_sub(allowance_bytes(self.buffers), Relaxed);
         self.counts.wide_connections.fetch_sub((self.buffers == Buffers::Wide).into(), Relaxed);
+    }
+}
+
+impl Promise {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.counts.promised_bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    pub fn remove(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.counts.promised_bytes.fetch_sub(bytes as u64, Relaxed);
+    }
+}
+
+impl Drop for Promise {
+    fn drop(&mut self) {
+        self.remove(self.bytes);
     }
 }
 

@@ -128,6 +128,7 @@ impl<N: Node> Etcd<N> {
                 Ok(Unary::Large(large)) => return Ok(self.deliver(large, format, metered)),
                 Err(status) => return metered.finish(Err(status)),
             };
+            self.json_turns.wait(format, || response.len()).await;
             let response =
                 object(&method.response.name, response.get(PREFIX_BYTES..).unwrap_or_default());
             self.meters().sent_bytes.inc_by(response.len() as u64);
@@ -164,7 +165,9 @@ impl<N: Node> Etcd<N> {
             return Err(AT_CONNECTION_LIMIT);
         }
 
-        // The wait for memory is a part of the call's one deadline.
+        self.json_turns.wait(Format::Json(method), || json.len()).await;
+
+        // These waits are a part of the call's one deadline.
         let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
         let limits = CallLimits { timeout, ..limits? };
 

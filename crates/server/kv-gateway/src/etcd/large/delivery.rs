@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use hyper::body::Bytes;
+use kv_node::buffers::Buffers;
 use kv_node::memory::{Charge, POLL_INTERVAL, ResponseMemory};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -15,10 +16,11 @@ use crate::etcd::basics::status::{Code, Result, Status};
 use crate::etcd::encoding::grpc::PREFIX_BYTES;
 use crate::etcd::encoding::stream::Responder;
 use crate::etcd::encoding::to_json::Conversion;
+use crate::etcd::state::json_turns::JsonTurns;
 use crate::etcd::state::server::Etcd;
 use crate::node::Node;
 
-/// The size of a slice. A stream whose client does not read keeps up to two.
+/// The largest size of a slice.
 const SLICE_BYTES: usize = 32 << 10;
 
 /// A longer message is freed on another thread: this one serves other clients.
@@ -44,7 +46,8 @@ pub(crate) struct PacedSender<'a> {
     pub(crate) responder: &'a Responder,
     pub(crate) memory: &'a ResponseMemory,
     memory_queue: &'a Mutex<()>,
-    slice_bytes: usize,
+    json_turns: &'a JsonTurns,
+    buffers: Buffers,
 }
 
 impl<N: Node> Etcd<N> {
@@ -53,7 +56,8 @@ impl<N: Node> Etcd<N> {
             responder,
             memory: &self.shared.memory,
             memory_queue: &self.shared.memory_queue,
-            slice_bytes: self.buffers.limit(SLICE_BYTES),
+            json_turns: &self.json_turns,
+            buffers: self.buffers,
         }
     }
 }
@@ -77,8 +81,10 @@ impl PacedSender<'_> {
             Format::Grpc => self.send_all(&message, &mut contended).await?,
             Format::Json(method) => {
                 let mut json = Conversion::new(&method.response.name, &message[PREFIX_BYTES..]);
-                // A piece ends with a value, so half a slice usually leaves room for that value.
-                while let Some(piece) = json.next_piece(SLICE_BYTES / 2) {
+                loop {
+                    self.wait_for_turn(message.len()).await;
+                    // A piece ends with a value, so half a slice usually leaves room for it.
+                    let Some(piece) = json.next_piece(SLICE_BYTES / 2) else { break };
                     charge.set(message.len() + piece.len());
                     self.send_all(piece.as_bytes(), &mut contended).await?;
                 }
@@ -137,17 +143,28 @@ impl PacedSender<'_> {
 
     /// Sends the first slice of `bytes`, and returns its length.
     pub(crate) async fn slice(self, bytes: &[u8]) -> Result<usize> {
-        let slice = &bytes[..bytes.len().min(self.slice_bytes)];
+        let slice = &bytes[..bytes.len().min(self.slice_bytes())];
         self.responder.send_encoded(Bytes::copy_from_slice(slice)).await?;
         Ok(slice.len())
     }
 
     /// Like [`slice`](Self::slice), from `offset`. A short piece is sent as it is.
     pub(crate) async fn send_piece(self, piece: &Bytes, offset: usize) -> Result<usize> {
-        if piece.len() > 2 * self.slice_bytes {
+        if piece.len() > 2 * self.slice_bytes() {
             return self.slice(&piece[offset..]).await;
         }
         self.responder.send_encoded(piece.slice(offset..)).await?;
         Ok(piece.len() - offset)
+    }
+
+    /// Waits until up to this many bytes may be encoded.
+    pub(crate) async fn wait_for_turn(self, bytes: usize) {
+        self.json_turns.wait(self.responder.format(), || bytes).await;
+    }
+
+    /// A stream whose client does not read keeps two slices. They may take as much as a small
+    /// response, for which the heap has memory.
+    fn slice_bytes(self) -> usize {
+        self.buffers.limit(SLICE_BYTES).min(self.memory.small_bytes() / 2)
     }
 }

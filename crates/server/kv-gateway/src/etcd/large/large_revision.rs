@@ -148,7 +148,7 @@ impl LargeRevision {
             charge.set(encoded_bytes);
             let mut line = Vec::with_capacity(encoded_bytes + PIECE_BYTES);
             while rest.read != size {
-                line.extend(rest.next_piece(size, &response, sender.responder.format()).await?);
+                line.extend(rest.next_piece(size, &response, sender).await?);
             }
             sender.responder.count_message();
             return sender.responder.send_counted(line.into(), Some(Box::new(charge))).await;
@@ -160,7 +160,7 @@ impl LargeRevision {
             sender.responder.drained().await?;
             let mut charge = sender.acquire(COPIES * max_piece_bytes).await;
             let mut after = rest.clone();
-            let piece = after.next_piece(size, &response, sender.responder.format()).await?;
+            let piece = after.next_piece(size, &response, sender).await?;
             let (length, mut sent_bytes) = begun.take().unwrap_or((piece.len(), 0));
             if piece.len() != length {
                 return Err(LOST);
@@ -201,7 +201,7 @@ impl Unsent {
         &mut self,
         all: Size,
         response: &WatchResponse,
-        format: Format,
+        sender: PacedSender<'_>,
     ) -> Result<Vec<u8>> {
         let mut excerpt = self.excerpt.clone();
         let (events, advanced) = run_blocking(move || (excerpt.read(PIECE_BYTES), excerpt)).await?;
@@ -215,11 +215,12 @@ impl Unsent {
             return Err(LOST);
         }
 
+        sender.wait_for_turn(watch_events::size_bytes(&events)).await;
         Ok(if let Some(pieces) = &mut self.pieces {
             if is_last { pieces.last(&events) } else { pieces.next(&events) }
         } else {
             let fragment = WatchResponse { fragment: !is_last, ..response.clone() };
-            watch_events::encode(format, &fragment, &events).concat()
+            watch_events::encode(sender.responder.format(), &fragment, &events).concat()
         })
     }
 }

@@ -242,6 +242,7 @@ impl List {
         let turn_ends_at = Instant::now() + MAX_HOLD_TIME;
         let pairs_bytes = page.charge.bytes();
         loop {
+            sender.wait_for_turn(pairs_bytes).await;
             let (piece, end) = self.encode_piece(page, form, *progress);
             page.charge.set(pairs_bytes + piece.len());
 

@@ -1,4 +1,5 @@
-//! What the services share: `server` has `Etcd`, and `renewals` its queue of lease renewals.
+//! What the services share: `server` has `Etcd`, and the other modules the queues of a thread.
 
+pub(super) mod json_turns;
 pub(super) mod renewals;
 pub(super) mod server;

@@ -11,6 +11,7 @@ use kv_proto::{Caller, Header};
 use kv_report::Report;
 use tokio::sync::Semaphore;
 
+use super::json_turns::JsonTurns;
 use super::renewals::Renewals;
 use crate::calls::{Calls, raise};
 use crate::drain::Drain;
@@ -50,9 +51,10 @@ pub(crate) struct Etcd<N: Node> {
     pub(crate) buffers: Buffers,
     /// The client's connection is beyond the limit, and will soon be asked to leave.
     pub(crate) is_in_reserve: bool,
-    /// Shared by the callers of one thread, like `renewals`.
+    /// Shared by the callers of one thread, like `renewals` and `json_turns`.
     pub(crate) drain: Drain,
     pub(crate) renewals: Arc<Renewals>,
+    pub(crate) json_turns: Arc<JsonTurns>,
     /// The token that the caller has presented.
     pub(crate) token: Option<hyper::header::HeaderValue>,
     /// This service for the last request of the connection that had credentials.
@@ -91,6 +93,7 @@ impl<N: Node> Etcd<N> {
             node_id: settings.node_id,
             drain: Drain::default(),
             renewals: Arc::default(),
+            json_turns: Arc::default(),
             is_encrypted: false,
             buffers: Buffers::Wide,
             is_in_reserve: false,
@@ -113,9 +116,13 @@ impl<N: Node> Etcd<N> {
 
     /// Returns the service for the node itself on another thread.
     pub(crate) fn for_thread(&self, thread: usize) -> Self {
-        let calls = self.calls.for_thread(thread);
-        let drain = Drain::default();
-        Self { calls, drain, renewals: Arc::default(), ..self.for_caller(Caller::Local) }
+        Self {
+            calls: self.calls.for_thread(thread),
+            drain: Drain::default(),
+            renewals: Arc::default(),
+            json_turns: Arc::default(),
+            ..self.for_caller(Caller::Local)
+        }
     }
 
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
@@ -128,6 +135,7 @@ impl<N: Node> Etcd<N> {
             is_in_reserve: self.is_in_reserve,
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),
+            json_turns: Arc::clone(&self.json_turns),
             token: None,
             last_sender: Mutex::default(),
             shared: Arc::clone(&self.shared),

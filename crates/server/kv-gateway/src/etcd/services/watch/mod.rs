@@ -31,7 +31,7 @@ use crate::etcd::basics::format::Format;
 use crate::etcd::basics::status::{COMPACTED, Code, Result, Status};
 use crate::etcd::encoding::convert::{asked_revision, signed};
 use crate::etcd::encoding::stream::{Requests, Responder};
-use crate::etcd::encoding::watch_events::Batch;
+use crate::etcd::encoding::watch_events::{Batch, size_bytes};
 use crate::etcd::large::large_revision::LargeRevision;
 use crate::etcd::large::watch_stream::WatchStream;
 use crate::etcd::state::server::Etcd;
@@ -375,6 +375,9 @@ impl<'a, N: Node> WatchSession<'a, N> {
             SharedReply::Events { .. } if watch.is_cancelled => Ok(()),
             SharedReply::Events { mut events, .. } => {
                 events.retain(|event| watch.wants(event));
+                let format = self.responder.format();
+                self.etcd.json_turns.wait(format, || size_bytes(&events)).await;
+
                 let paced = update.unfetched.take_charge();
                 let mut unfetched: Unfetched = Some(Box::new(update.unfetched));
                 if watch.partial.is_some() || update.excerpt.is_some() {
@@ -391,7 +394,7 @@ impl<'a, N: Node> WatchSession<'a, N> {
 
                 // A revision that is too large has ended the watch.
                 let Some(watch) = self.watches.get(&number) else { return Ok(()) };
-                let batch = watch.encode(self.responder.format(), response, &events);
+                let batch = watch.encode(format, response, &events);
                 // Only the encoded events wait for a slow client.
                 drop(events);
                 self.responder.send_batch(batch, unfetched).await

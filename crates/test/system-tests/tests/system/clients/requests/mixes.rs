@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use etcd_messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
@@ -19,7 +19,7 @@ use kv_proto::auth::Right;
 use kv_proto::{Operation, Put, Range, Setting, Transaction};
 use kv_testkit::etcd::watch::{create, keys, next};
 use kv_testkit::etcd::{PUT, connect, put, range};
-use kv_testkit::{Cluster, Need, TIMEOUT, require, users};
+use kv_testkit::{Cluster, Need, require, users};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Barrier;
 use tokio::task::{LocalSet, spawn_local};
@@ -120,18 +120,19 @@ fn repeat(is_over: &AtomicBool, mut round: impl FnMut()) {
 /// Renews a lease beside the other calls, as client libraries do.
 fn keep_a_lease(cluster: &Cluster, is_over: &AtomicBool) {
     let mut client = connect(cluster, 1);
-    // Seeds that were asked for have the cores to themselves. Beside other tests, only the usual
-    // timeout holds.
-    let ttl = if std::env::var_os("MIXES").is_some() { 10 } else { TIMEOUT.as_secs() };
-    let grant = LeaseGrantRequest { id: 7, ttl: ttl.cast_signed() };
+    let grant = LeaseGrantRequest { id: 7, ttl: 10 };
     client.call::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
 
     let mut renewals = client.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]).unwrap();
+    let mut slowest = Duration::ZERO;
     repeat(is_over, || {
+        let began = Instant::now();
         renewals.send(&LeaseKeepAliveRequest { id: grant.id });
         let renewed = renewals.receive::<LeaseKeepAliveResponse>().unwrap().unwrap();
         assert!(renewed.ttl > 0, "the lease has expired");
+        slowest = slowest.max(began.elapsed());
     });
+    println!("slowest renewal: {slowest:.1?}");
 }
 
 /// Reads, writes and watches in each protocol. No call may fail.
@@ -278,6 +279,52 @@ fn a_burst_of_small_responses_succeeds_on_a_node_whose_keys_leave_little_memory(
     for outcome in outcomes {
         assert!(outcome.unwrap() > data.value_bytes);
     }
+}
+
+/// The responses exceed the share of each connection, on an empty node and on a full one.
+#[test]
+fn a_write_is_rejected_or_gets_its_response_if_its_client_reads() {
+    for (index_mib, value_bytes, connections) in [(0, 60_000, 4), (78, 7000, 12)] {
+        let _turn = crate::memory_turn();
+        let cluster = small_node();
+        fill_index(&cluster, index_mib);
+        let data = fill(&cluster, 1, value_bytes);
+
+        let crowd = Crowd {
+            habit: Habit::GetOrCreate,
+            protocol: Protocol::Grpc,
+            connections,
+            calls: 1000,
+            reader: Reader::Prompt,
+        };
+        let idle = Crowd { habit: Habit::Leak(1), connections: 900, calls: 1, ..crowd };
+        let outcomes = run(&cluster, &data, &[crowd, idle], Duration::from_mins(5));
+
+        assert_eq!(outcomes.len(), connections * crowd.calls + idle.connections);
+        let (served, failed): (Vec<_>, Vec<_>) =
+            outcomes[..connections * crowd.calls].iter().partition(|it| it.is_ok());
+        println!("{} served, {} rejected", served.len(), failed.len());
+        assert!(served.len() >= 500);
+        assert!(served.into_iter().flatten().all(|bytes| *bytes > value_bytes));
+        for why in failed.into_iter().filter_map(|it| it.as_ref().err()) {
+            assert!(why.contains("unread responses"), "{why}");
+        }
+    }
+}
+
+#[test]
+fn thousands_of_unread_results_of_writes_do_not_exhaust_a_node() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+
+    let crowd = Crowd {
+        habit: Habit::GetOrCreate,
+        protocol: Protocol::Grpc,
+        connections: 12,
+        calls: 1000,
+        reader: Reader::Stalled,
+    };
+    run(&cluster, &fill(&cluster, 1, 60_000), &[crowd], 2 * MIX_DURATION);
 }
 
 #[test]
