@@ -8,8 +8,7 @@ use hyper::header::{
     ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
-use kv_http2::{Body, GRACE_PERIOD, Head, Limits, Service, StreamHandle};
-use kv_node::buffers::Buffers;
+use kv_http2::{Body, GRACE_PERIOD, Head, Limits, Memory, Service, StreamHandle};
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -134,11 +133,12 @@ impl<N: Node> Routes<N> {
         &self,
         caller: Caller,
         accepted: &Accepted,
-        buffers: Buffers,
+        memory: &Memory,
     ) -> Self {
         let mut etcd = self.etcd.for_caller(caller);
         etcd.is_encrypted = accepted.stream.is_encrypted();
-        etcd.buffers = buffers;
+        etcd.buffers = memory.buffers;
+        etcd.written = memory.written.clone();
         etcd.is_in_reserve = accepted.stay.is_some();
         let origins = Arc::clone(&self.origins);
         let certified = accepted.certified.clone();

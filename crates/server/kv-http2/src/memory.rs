@@ -17,7 +17,7 @@
 //! * A client that does not read its excess loses it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use kv_node::buffers::{Buffers, NARROW_BUFFER_BYTES};
 use kv_node::heap_limit::Promise;
@@ -43,6 +43,23 @@ pub struct Memory {
     sums: Arc<Sums>,
     requests: RequestMemory,
     pub buffers: Buffers,
+    pub written: WrittenBytes,
+}
+
+/// Counts the bytes that the socket of a connection has taken. Clones share the count.
+///
+/// It tells whether a response waits for a slow client, or merely behind other streams.
+#[derive(Clone, Debug, Default)]
+pub struct WrittenBytes(Arc<AtomicU64>);
+
+impl WrittenBytes {
+    pub fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -66,6 +83,7 @@ impl Memory {
             sums: Arc::default(),
             requests,
             buffers: Buffers::Wide,
+            written: WrittenBytes::default(),
         }
     }
 
@@ -95,7 +113,7 @@ impl Memory {
     /// make the requests of modest ones fail.
     pub(crate) fn is_exhausted(&self, max_bytes: usize) -> bool {
         // Most connections end here, and need not look at the heap.
-        if self.own_bytes + self.promised.bytes() <= OWN_BYTES {
+        if self.own_bytes <= OWN_BYTES {
             return false;
         }
 
@@ -108,13 +126,21 @@ impl Memory {
             Login::Valid => {
                 let left_bytes =
                     max_bytes.saturating_add(share(EXCESS_BYTES)).saturating_sub(self.all_bytes());
-                (left_bytes / 4, max_bytes)
+                (OWN_BYTES.max(left_bytes / 4), max_bytes)
             }
-            Login::Missing => {
-                (OWN_BYTES_WITHOUT_LOGIN.saturating_sub(self.promised.bytes()), max_bytes / 4)
-            }
+            Login::Missing => (OWN_BYTES_WITHOUT_LOGIN, max_bytes / 4),
         };
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes
+    }
+
+    /// Returns whether this connection may open another stream. Thousands of modest connections can
+    /// fill the heap together, so each then gets one kept response at a time.
+    pub(crate) fn admits_stream(&self, max_bytes: usize) -> bool {
+        let heap = self.requests.heap();
+        let is_overcommitted = self.promised.bytes() > 0
+            && heap.is_full()
+            && self.all_bytes() > heap.share_until_rejection(max_bytes);
+        !is_overcommitted && !self.is_exhausted(max_bytes)
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {

@@ -259,6 +259,7 @@ impl Session {
     /// Notes that the socket has taken the first bytes of the output.
     pub(crate) fn on_written(&mut self, count: usize) {
         self.output.drain(..count);
+        self.memory.written.add(count);
         if self.output.is_empty() {
             self.is_socket_full = false;
             self.send_waiting();
@@ -530,8 +531,10 @@ impl Session {
         let Limits { streams, memory_bytes, .. } = self.limits;
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
+        } else if self.memory.admits_stream(memory_bytes) {
+            None
         } else {
-            self.memory.is_exhausted(memory_bytes).then_some(Exceeded::MemoryBytes(memory_bytes))
+            Some(Exceeded::MemoryBytes(memory_bytes))
         };
 
         let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);

@@ -481,6 +481,24 @@ fn kept_responses_do_not_take_the_share_of_another_connection() {
 }
 
 #[test]
+fn a_modest_client_has_eight_calls_beside_any_number_of_hoarders() {
+    let memory = Memory::default();
+    let limits = Limits { streams: 5000, memory_bytes: 0, keeps_response: |_| true, ..LIMITS };
+    let opened = frames((1..3000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+
+    let mut sessions = Vec::new();
+    let mut requests = Vec::new();
+    for _ in 0..40 {
+        requests.clear();
+        let mut session = Session::new(memory.for_connection(), limits);
+        session.receive(&opened, &mut requests).unwrap();
+        sessions.push(session);
+    }
+
+    assert_eq!(requests.len(), 8);
+}
+
+#[test]
 fn only_a_client_that_reads_too_little_loses_kept_responses() {
     for (read_mib, is_kept) in [(0_u32, false), (1, false), (16, true)] {
         let (mut session, last) = session_with_excess(&Memory::default());

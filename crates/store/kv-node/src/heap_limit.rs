@@ -118,6 +118,10 @@ impl HeapLimit {
         self.left_bytes() < self.short_bytes()
     }
 
+    pub fn is_full(&self) -> bool {
+        self.left_bytes() == 0
+    }
+
     /// Returns how much of a budget may be used before calls wait.
     #[inline]
     pub(crate) fn share_until_wait(&self, budget_bytes: usize) -> usize {

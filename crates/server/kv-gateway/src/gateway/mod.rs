@@ -136,12 +136,12 @@ async fn serve<N: Node>(
                 let peer = accepted.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
                 let allowance = routes.etcd().calls().request_memory().heap().allow_connection();
-                let routes =
-                    Arc::new(routes.for_connection(caller, &accepted, allowance.buffers()));
-                let hold = drain.hold();
                 let mut memory = memory.for_connection();
-                memory.set_login(routes.login_without_token());
                 memory.buffers = allowance.buffers();
+
+                let routes = Arc::new(routes.for_connection(caller, &accepted, &memory));
+                memory.set_login(routes.login_without_token());
+                let hold = drain.hold();
                 tokio::spawn(async move {
                     if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
                     {

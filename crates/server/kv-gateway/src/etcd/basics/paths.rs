@@ -4,6 +4,7 @@ use super::schema::SCHEMA;
 
 pub(crate) const GET: &str = "/etcdserverpb.KV/Range";
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";

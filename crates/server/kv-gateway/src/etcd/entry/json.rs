@@ -125,7 +125,7 @@ impl<N: Node> Etcd<N> {
 
             let response = match response {
                 Ok(Unary::Small(response)) => response,
-                Ok(Unary::Large(large)) => return Ok(self.deliver(large, format, metered)),
+                Ok(Unary::Large(large)) => return Ok(self.deliver(path, large, format, metered)),
                 Err(status) => return metered.finish(Err(status)),
             };
             self.json_turns.wait(format, || response.len()).await;

@@ -139,7 +139,9 @@ impl<N: Node> Etcd<N> {
                 self.meters().sent_bytes.inc_by(message.len() as u64);
                 grpc::unary_response(metered.finish(Ok(message)))
             }
-            Ok(Unary::Large(large)) => grpc::respond(self.deliver(large, Format::Grpc, metered)),
+            Ok(Unary::Large(large)) => {
+                grpc::respond(self.deliver(path, large, Format::Grpc, metered))
+            }
             // etcd's Go client logs in whenever it resumes a watch. If that fails with a text that
             // it knows, it forgets the code, and gives the watch up instead of retrying.
             Err(Status { code: Code::Unavailable, message, .. }) if path == LOGIN => {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use hyper::body::Bytes;
+use kv_http2::WrittenBytes;
 use kv_node::buffers::Buffers;
 use kv_node::memory::{Charge, POLL_INTERVAL, ResponseMemory};
 use tokio::sync::Mutex;
@@ -29,6 +30,12 @@ const HUGE_BYTES: usize = 1 << 20;
 /// How long a response that cannot be read again may keep its memory while other reads wait for it.
 const CONTENDED_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The response to a write gets that time again if its connection has taken this much meanwhile.
+const STEADY_BYTES: u64 = 1 << 20;
+
+/// How often it does. A busy connection may have one stream that is never read.
+const MAX_EXTENSIONS: u32 = 15;
+
 /// How often such a response looks for those reads.
 const CONTENTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -40,6 +47,52 @@ const STALLED: Status = Status::new(
     "etcdserver: the response was dropped because the client read too slowly (max-answer-memory)",
 );
 
+/// Unlike [`STALLED`], this must not look like a rejection.
+const RESULT_LOST: Status = Status::new(
+    Code::Internal,
+    "etcdserver: the write was applied, but its response was dropped because the client read too \
+     slowly (max-answer-memory)",
+);
+
+/// What a call has done. A client can repeat only a read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Effect {
+    Read,
+    Write,
+}
+
+/// The time for which a response may still block other reads.
+struct Patience {
+    effect: Effect,
+    left: Duration,
+    extensions: u32,
+    /// Those of the connection when `left` was full.
+    written_bytes: u64,
+}
+
+impl Patience {
+    fn new(effect: Effect, written: &WrittenBytes) -> Self {
+        Self { effect, left: CONTENDED_TIMEOUT, extensions: 0, written_bytes: written.get() }
+    }
+
+    fn spend(&mut self, time: Duration, written: &WrittenBytes) -> Result<()> {
+        if let Some(left) = self.left.checked_sub(time) {
+            self.left = left;
+            return Ok(());
+        }
+
+        let is_steady = written.get() - self.written_bytes >= STEADY_BYTES;
+        match self.effect {
+            Effect::Read => Err(STALLED),
+            Effect::Write if is_steady && self.extensions < MAX_EXTENSIONS => {
+                *self = Self { extensions: self.extensions + 1, ..Self::new(self.effect, written) };
+                Ok(())
+            }
+            Effect::Write => Err(RESULT_LOST),
+        }
+    }
+}
+
 /// Sends to one client, and watches whether other reads wait for memory meanwhile.
 #[derive(Clone, Copy)]
 pub(crate) struct PacedSender<'a> {
@@ -48,6 +101,7 @@ pub(crate) struct PacedSender<'a> {
     memory_queue: &'a Mutex<()>,
     json_turns: &'a JsonTurns,
     buffers: Buffers,
+    written: &'a WrittenBytes,
 }
 
 impl<N: Node> Etcd<N> {
@@ -58,6 +112,7 @@ impl<N: Node> Etcd<N> {
             memory_queue: &self.shared.memory_queue,
             json_turns: &self.json_turns,
             buffers: self.buffers,
+            written: &self.written,
         }
     }
 }
@@ -75,10 +130,15 @@ impl PacedSender<'_> {
     }
 
     /// Sends encoded messages, which `charge` counts.
-    pub(crate) async fn message(self, message: Bytes, mut charge: Charge) -> Result<()> {
-        let mut contended = Duration::ZERO;
+    pub(crate) async fn message(
+        self,
+        message: Bytes,
+        mut charge: Charge,
+        effect: Effect,
+    ) -> Result<()> {
+        let mut patience = Patience::new(effect, self.written);
         match self.responder.format() {
-            Format::Grpc => self.send_all(&message, &mut contended).await?,
+            Format::Grpc => self.send_all(&message, &mut patience).await?,
             Format::Json(method) => {
                 let mut json = Conversion::new(&method.response.name, &message[PREFIX_BYTES..]);
                 loop {
@@ -86,7 +146,7 @@ impl PacedSender<'_> {
                     // A piece ends with a value, so half a slice usually leaves room for it.
                     let Some(piece) = json.next_piece(SLICE_BYTES / 2) else { break };
                     charge.set(message.len() + piece.len());
-                    self.send_all(piece.as_bytes(), &mut contended).await?;
+                    self.send_all(piece.as_bytes(), &mut patience).await?;
                 }
             }
         }
@@ -97,18 +157,16 @@ impl PacedSender<'_> {
         Ok(())
     }
 
-    /// Sends `bytes` in slices. `contended` is the time that the response has blocked other reads.
-    async fn send_all(self, bytes: &[u8], contended: &mut Duration) -> Result<()> {
+    /// Sends `bytes` in slices.
+    async fn send_all(self, bytes: &[u8], patience: &mut Patience) -> Result<()> {
         let mut sent_bytes = 0;
         while sent_bytes < bytes.len() {
             // Waits add up across slices, or a very slow client could block other reads for ever.
             let waits_since = Instant::now();
             let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
             if self.memory.is_contended() {
-                *contended += waits_since.elapsed().min(CONTENTION_POLL_INTERVAL);
-            }
-            if *contended > CONTENDED_TIMEOUT {
-                return Err(STALLED);
+                patience
+                    .spend(waits_since.elapsed().min(CONTENTION_POLL_INTERVAL), self.written)?;
             }
 
             if is_taken {
@@ -166,5 +224,29 @@ impl PacedSender<'_> {
     /// response, for which the heap has memory.
     fn slice_bytes(self) -> usize {
         self.buffers.limit(SLICE_BYTES).min(self.memory.small_bytes() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns after how many seconds of contention a response fails, and how.
+    fn failure(effect: Effect, bytes_per_second: usize) -> (u32, Status) {
+        let written = WrittenBytes::default();
+        let mut patience = Patience::new(effect, &written);
+
+        let spend = |second| {
+            written.add(bytes_per_second);
+            patience.spend(Duration::from_secs(1), &written).err().map(|status| (second, status))
+        };
+        (1..1000).find_map(spend).unwrap()
+    }
+
+    #[test]
+    fn only_the_response_to_a_write_waits_longer_for_a_steady_reader() {
+        assert_eq!(failure(Effect::Read, 1 << 20), (5, STALLED));
+        assert_eq!(failure(Effect::Write, 100 << 10), (5, RESULT_LOST));
+        assert_eq!(failure(Effect::Write, 256 << 10), (80, RESULT_LOST));
     }
 }

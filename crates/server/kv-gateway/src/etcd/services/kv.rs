@@ -21,6 +21,7 @@ use crate::etcd::basics::status::{
 use crate::etcd::encoding::convert::{asked_revision, key_value, key_values, lease, signed};
 use crate::etcd::encoding::grpc;
 use crate::etcd::encoding::stream::Responder;
+use crate::etcd::large::delivery::Effect;
 use crate::etcd::large::lists::{self, List};
 use crate::etcd::large::ranges::{self, Encoded, Pages};
 use crate::etcd::state::server::Etcd;
@@ -158,7 +159,7 @@ impl<N: Node> Etcd<N> {
 
         let charge = self.shared.memory.charge(messages.len());
         drop(permit);
-        self.paced(responder).message(messages.into(), charge).await
+        self.paced(responder).message(messages.into(), charge, Effect::Read).await
     }
 
     pub(crate) async fn put(&self, request: PutRequest) -> Result<PutResponse> {

@@ -10,7 +10,9 @@ use kv_node::memory::{Charge, ResponseMemory};
 
 use crate::etcd::basics::format::Format;
 use crate::etcd::basics::meters::Metered;
+use crate::etcd::basics::paths::{DELETE, PUT, TXN};
 use crate::etcd::encoding::stream::Responder;
+use crate::etcd::large::delivery::Effect;
 use crate::etcd::large::lists::List;
 use crate::etcd::state::server::Etcd;
 use crate::node::Node;
@@ -42,18 +44,22 @@ impl<N: Node> Etcd<N> {
     /// Starts to send a response, and returns the body that it arrives in.
     pub(crate) fn deliver(
         self: &Arc<Self>,
+        path: &str,
         response: Large,
         format: Format,
         metered: Metered,
     ) -> Body {
         let etcd = Arc::clone(self);
+        let effect = if matches!(path, PUT | DELETE | TXN) { Effect::Write } else { Effect::Read };
         let (responder, body) = Responder::new(format, self.meters(), &metered);
 
         tokio::spawn(async move {
             let sender = etcd.paced(&responder);
             let sent = async {
                 match response {
-                    Large::Message(message, charge) => sender.message(message, charge).await,
+                    Large::Message(message, charge) => {
+                        sender.message(message, charge, effect).await
+                    }
                     Large::List(list) => list.send_whole(&etcd.calls, sender).await,
                 }
             };

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use etcd_messages::ResponseHeader;
+use kv_http2::WrittenBytes;
 use kv_node::buffers::Buffers;
 use kv_node::memory::ResponseMemory;
 use kv_proto::{Caller, Header};
@@ -49,6 +50,8 @@ pub(crate) struct Etcd<N: Node> {
     pub(crate) is_encrypted: bool,
     /// Those of the client's connection.
     pub(crate) buffers: Buffers,
+    /// Those of the client's connection, if it speaks HTTP/2.
+    pub(crate) written: WrittenBytes,
     /// The client's connection is beyond the limit, and will soon be asked to leave.
     pub(crate) is_in_reserve: bool,
     /// Shared by the callers of one thread, like `renewals` and `json_turns`.
@@ -96,6 +99,7 @@ impl<N: Node> Etcd<N> {
             json_turns: Arc::default(),
             is_encrypted: false,
             buffers: Buffers::Wide,
+            written: WrittenBytes::default(),
             is_in_reserve: false,
             token: None,
             last_sender: Mutex::default(),
@@ -132,6 +136,7 @@ impl<N: Node> Etcd<N> {
             node_id: self.node_id,
             is_encrypted: self.is_encrypted,
             buffers: self.buffers,
+            written: self.written.clone(),
             is_in_reserve: self.is_in_reserve,
             drain: self.drain.clone(),
             renewals: Arc::clone(&self.renewals),

@@ -314,17 +314,19 @@ fn a_write_is_rejected_or_gets_its_response_if_its_client_reads() {
 
 #[test]
 fn thousands_of_unread_results_of_writes_do_not_exhaust_a_node() {
-    let _turn = crate::memory_turn();
-    let cluster = small_node();
+    for (connections, calls) in [(12, 1000), (3000, 8)] {
+        let _turn = crate::memory_turn();
+        let cluster = small_node();
 
-    let crowd = Crowd {
-        habit: Habit::GetOrCreate,
-        protocol: Protocol::Grpc,
-        connections: 12,
-        calls: 1000,
-        reader: Reader::Stalled,
-    };
-    run(&cluster, &fill(&cluster, 1, 60_000), &[crowd], 2 * MIX_DURATION);
+        let crowd = Crowd {
+            habit: Habit::GetOrCreate,
+            protocol: Protocol::Grpc,
+            connections,
+            calls,
+            reader: Reader::Stalled,
+        };
+        run(&cluster, &fill(&cluster, 1, 60_000), &[crowd], 2 * MIX_DURATION);
+    }
 }
 
 #[test]
