@@ -123,7 +123,20 @@ impl World {
             ("linearizable reads", LINEARIZABLE)
         };
         self.tally.reach(reached);
-        check(self.ledger.allows(number, response), rule, detail)
+        let is_true = self.ledger.allows(number, response)
+            || (self.may_lose_pairs(asked) && self.ledger.allows_without_pairs(number, response));
+        check(is_true, rule, detail)
+    }
+
+    /// A response that waits for memory reads its pairs from the history at its turn. It leaves
+    /// without them only if its node stops, or gives that history up.
+    fn may_lose_pairs(&self, asked: &Asked) -> bool {
+        let node = &self.nodes[asked.at];
+        let Some(process) = &node.process else { return false };
+        process.is_stopping
+            || process.installed_at >= asked.invoked
+            || node.was_small
+            || self.plan.policy.memory_bytes.is_some()
     }
 
     /// Checks that a successful read was permitted. The ledger checks the permissions of writes.

@@ -393,6 +393,11 @@ impl Ledger {
         self.requests.allows(number, response)
     }
 
+    /// Returns whether this is a true summary of such a response.
+    pub(super) fn allows_without_pairs(&self, number: usize, response: &Applied) -> bool {
+        self.requests.allows_without_pairs(number, response)
+    }
+
     /// Records that a client counts on a lease for `ttl` from when it sent its request.
     pub(super) fn promise(&mut self, number: usize, id: LeaseId, ttl: Duration) {
         if let Some(sent) = self.requests.sent_at(number) {

@@ -13,7 +13,10 @@ use kv_node::replica::{Call, Query};
 use kv_proto::levels::STANDBY_LEVEL;
 use kv_proto::quota::{Fullness, QuotaUnit};
 use kv_proto::standby::StandbyCommand;
-use kv_proto::{ClusterCommand, LeaseCommand, LogCommand, Principal, RpcReply, Transaction, Write};
+use kv_proto::{
+    ClusterCommand, LeaseCommand, LogCommand, OperationReply, Principal, RpcReply, Transaction,
+    TransactionReply, Write, WriteOutcome,
+};
 use kv_store::{Applied, Store};
 
 use crate::server::clients::Fate;
@@ -114,6 +117,16 @@ impl Requests {
         request.responses.iter().any(|allowed| is_equivalent(allowed, response))
     }
 
+    /// Returns whether this is a true summary of a response that an open request may get.
+    pub(super) fn allows_without_pairs(&self, number: usize, response: &Applied) -> bool {
+        let Some(request) = self.open.get(&number) else { return false };
+        request.responses.iter().any(|allowed| {
+            let summary = allowed.result.as_ref().ok().and_then(without_pairs);
+            allowed.revision == response.revision
+                && summary.is_some_and(|it| response.result == Ok(RpcReply::Outcome(it)))
+        })
+    }
+
     pub(super) fn close(&mut self, number: usize, fate: Fate) -> Checked {
         match self.open.remove(&number).map(|request| request.call) {
             Some(Call::Write(command)) if fate == Fate::Refused => self.use_up(&command),
@@ -166,6 +179,26 @@ fn is_equivalent(allowed: &Applied, received: &Applied) -> bool {
         }
         (one, other) => one == other,
     }
+}
+
+/// Summarizes the reply to a write that may return pairs.
+fn without_pairs(reply: &RpcReply) -> Option<WriteOutcome> {
+    fn deleted_by(transaction: &TransactionReply) -> u64 {
+        let of_operation = |reply: &OperationReply| match reply {
+            OperationReply::Delete(delete) => delete.deleted,
+            OperationReply::Transaction(nested) => deleted_by(nested),
+            _ => 0,
+        };
+        transaction.replies.iter().map(of_operation).sum()
+    }
+
+    let (succeeded, deleted) = match reply {
+        RpcReply::Put(_) => (true, 0),
+        RpcReply::Delete(delete) => (true, delete.deleted),
+        RpcReply::Transaction(transaction) => (transaction.succeeded, deleted_by(transaction)),
+        _ => return None,
+    };
+    Some(WriteOutcome::WithoutPairs { succeeded, deleted })
 }
 
 /// Strips the envelope that names the sender, and the time that a node adds to a mirror's step.
