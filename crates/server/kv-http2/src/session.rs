@@ -51,8 +51,8 @@ const KEPT_OUTPUT_BYTES: usize = 4 << 10;
 /// The memory of a stream with its task, roughly.
 const STREAM_BYTES: usize = 4 << 10;
 
-/// Content of this size is never dropped, so a busy client keeps renewing its leases. It adds little
-/// to the memory for which its stream was admitted.
+/// Content of this size is never dropped, so a busy client keeps renewing its leases. It adds
+/// little to the memory for which its stream was admitted.
 const SHORT_CONTENT_BYTES: usize = 1 << 10;
 
 /// In each such interval, a client must read as much as one part in this many of its excess.
@@ -1015,7 +1015,9 @@ impl Session {
         }
 
         if sent_bytes * EXCESS_PARTS < overdue_bytes {
-            overdue.into_iter().for_each(|id| self.drop_response(id));
+            for id in overdue {
+                self.drop_response(id);
+            }
         }
     }
 
