@@ -90,19 +90,19 @@ impl<N: Node> Service for Routes<N> {
             advertised_streams: self.etcd.settings().max_concurrent_streams,
             memory_bytes: limit(Setting::MaxAnswerMemory),
             explain: etcd::explain_rejection,
-            keeps_response: is_unary_call,
+            keeps_response: is_short_call,
         }
     }
 }
 
-/// Returns whether a request is a call of etcd's API with one response. Those include all writes,
-/// whereas a client can resume any stream.
-fn is_unary_call(head: &Head) -> bool {
+/// Returns whether a request is a short call of etcd's API. Those include all writes that a client
+/// cannot repeat.
+fn is_short_call(head: &Head) -> bool {
     let path = head.path.path();
     if etcd::is_grpc(head) {
-        return !etcd::is_stream(path);
+        return !etcd::may_last_long(path);
     }
-    etcd::json_method(path).is_some_and(|method| !etcd::is_stream(&method.path))
+    etcd::json_method(path).is_some_and(|method| !etcd::may_last_long(&method.path))
 }
 
 impl<N: Node> Routes<N> {

@@ -133,14 +133,13 @@ impl Memory {
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes
     }
 
-    /// Returns whether this connection may open another stream. Thousands of modest connections can
-    /// fill the heap together, so each then gets one kept response at a time.
-    pub(crate) fn admits_stream(&self, max_bytes: usize) -> bool {
+    /// Returns true if this connection must not get another kept response. Thousands of modest
+    /// connections can fill the heap together, so each then gets one at a time.
+    pub(crate) fn is_overcommitted(&self, max_bytes: usize) -> bool {
         let heap = self.requests.heap();
-        let is_overcommitted = self.promised.bytes() > 0
+        self.promised.bytes() > 0
             && heap.is_full()
-            && self.all_bytes() > heap.share_until_rejection(max_bytes);
-        !is_overcommitted && !self.is_exhausted(max_bytes)
+            && self.all_bytes() > heap.share_until_rejection(max_bytes)
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {

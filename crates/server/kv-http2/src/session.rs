@@ -528,17 +528,20 @@ impl Session {
 
         let head_bytes = STREAM_BYTES + head.size_bytes;
         let missing_bytes = head.content_length;
-        let Limits { streams, memory_bytes, .. } = self.limits;
+        let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
+        let request = head.finish().filter(|_| !lacks_content);
+
+        let Limits { streams, memory_bytes, keeps_response, .. } = self.limits;
+        let is_kept = request.as_ref().is_some_and(keeps_response);
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
-        } else if self.memory.admits_stream(memory_bytes) {
-            None
         } else {
-            Some(Exceeded::MemoryBytes(memory_bytes))
+            let lacks_memory = self.memory.is_exhausted(memory_bytes)
+                || (is_kept && self.memory.is_overcommitted(memory_bytes));
+            lacks_memory.then_some(Exceeded::MemoryBytes(memory_bytes))
         };
 
-        let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
-        match (head.finish().filter(|_| !lacks_content), exceeded) {
+        match (request, exceeded) {
             // A malformed request costs only its stream (section 8.1.1).
             (None, _) => self.reset(id, Code::ProtocolError),
             (Some(request), Some(exceeded)) => {
@@ -551,12 +554,12 @@ impl Session {
                     missing_bytes,
                     head_bytes,
                     window_bytes,
-                    is_kept: (self.limits.keeps_response)(&request),
+                    is_kept,
                     ..Stream::default()
                 };
 
                 self.memory.add(head_bytes);
-                if stream.is_kept {
+                if is_kept {
                     self.memory.add_kept_response();
                 }
                 self.streams.insert(id, stream);

@@ -128,8 +128,8 @@ impl World {
         check(is_true, rule, detail)
     }
 
-    /// A response that waits for memory reads its pairs from the history at its turn. It leaves
-    /// without them only if its node stops, or gives that history up.
+    /// A response that waits for memory reads its pairs from the history at its turn. In the
+    /// simulation, it leaves without them only if its node stops, or gives that history up.
     fn may_lose_pairs(&self, asked: &Asked) -> bool {
         let node = &self.nodes[asked.at];
         let Some(process) = &node.process else { return false };

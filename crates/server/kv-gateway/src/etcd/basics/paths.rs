@@ -12,6 +12,8 @@ pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub(crate) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub(crate) const OBSERVE: &str = "/v3electionpb.Election/Observe";
+const LOCK: &str = "/v3lockpb.Lock/Lock";
+const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 pub(crate) const HEALTH: &str = "/grpc.health.v1.Health/Watch";
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 /// Reflection under its older name.
@@ -36,6 +38,11 @@ pub(crate) fn is_stream(path: &str) -> bool {
     )
 }
 
+/// Returns whether a method can last for hours. Its client can resume any of these.
+pub(crate) fn may_last_long(path: &str) -> bool {
+    is_stream(path) || matches!(path, LOCK | CAMPAIGN)
+}
+
 /// Returns whether a stream runs until its client leaves, and can be resumed at any point.
 pub(crate) fn is_endless(path: &str) -> bool {
     matches!(path, WATCH | OBSERVE | HEALTH)
@@ -44,6 +51,11 @@ pub(crate) fn is_endless(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_waits_for_a_lock_are_methods() {
+        assert!([LOCK, CAMPAIGN].into_iter().all(is_grpc_path));
+    }
 
     #[test]
     fn methods_with_many_messages_are_streams() {

@@ -50,15 +50,22 @@ const STALLED: Status = Status::new(
 /// Unlike [`STALLED`], this must not look like a rejection.
 const RESULT_LOST: Status = Status::new(
     Code::Internal,
-    "etcdserver: the write was applied, but its response was dropped because the client read too \
+    "etcdserver: the call was executed, but its response was dropped because the client read too \
      slowly (max-answer-memory)",
 );
 
-/// What a call has done. A client can repeat only a read.
+/// What a call may have done. A client can repeat only a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect {
     Read,
     Write,
+}
+
+impl Effect {
+    /// Returns the status with which a call ends after this failure to send its response.
+    fn status_after(self, failure: Status) -> Status {
+        if matches!(self, Self::Write) && failure == STALLED { RESULT_LOST } else { failure }
+    }
 }
 
 /// The time for which a response may still block other reads.
@@ -82,14 +89,12 @@ impl Patience {
         }
 
         let is_steady = written.get() - self.written_bytes >= STEADY_BYTES;
-        match self.effect {
-            Effect::Read => Err(STALLED),
-            Effect::Write if is_steady && self.extensions < MAX_EXTENSIONS => {
-                *self = Self { extensions: self.extensions + 1, ..Self::new(self.effect, written) };
-                Ok(())
-            }
-            Effect::Write => Err(RESULT_LOST),
+        if matches!(self.effect, Effect::Read) || !is_steady || self.extensions == MAX_EXTENSIONS {
+            return Err(self.effect.status_after(STALLED));
         }
+
+        *self = Self { extensions: self.extensions + 1, ..Self::new(self.effect, written) };
+        Ok(())
     }
 }
 
@@ -163,7 +168,8 @@ impl PacedSender<'_> {
         while sent_bytes < bytes.len() {
             // Waits add up across slices, or a very slow client could block other reads for ever.
             let waits_since = Instant::now();
-            let is_taken = self.wait_for_client(CONTENTION_POLL_INTERVAL).await?;
+            let waited = self.wait_for_client(CONTENTION_POLL_INTERVAL).await;
+            let is_taken = waited.map_err(|failure| patience.effect.status_after(failure))?;
             if self.memory.is_contended() {
                 patience
                     .spend(waits_since.elapsed().min(CONTENTION_POLL_INTERVAL), self.written)?;
