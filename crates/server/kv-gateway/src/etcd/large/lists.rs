@@ -381,3 +381,71 @@ fn pairs_within(pairs: &[KeyValue], max_bytes: usize) -> usize {
     }
     pairs.len()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::result::Result;
+    use std::sync::Arc;
+
+    use kv_node::admission::Action;
+    use kv_node::memory::POLL_INTERVAL;
+    use kv_proto::{Caller, Range, Revision, RpcError, RpcRequest};
+    use tokio::sync::Notify;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::node::stub_other_methods;
+    use crate::{Report, Responder, WatchCall};
+
+    /// A node that reports each read, and has the memory for none.
+    struct Full(Notify);
+
+    impl Node for Full {
+        type Request = ();
+
+        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+            self.0.notify_one();
+            Ok(())
+        }
+
+        fn submit(&self, _: Vec<()>) {}
+        stub_other_methods!();
+    }
+
+    fn first_of_two_pages() -> RangeReply {
+        let pair = KeyValue {
+            key: b"k1".to_vec().into(),
+            value: vec![7; 1000].into(),
+            create_revision: Revision::FRESH,
+            mod_revision: Revision::FRESH,
+            version: 1,
+            lease: None,
+        };
+        RangeReply { kvs: vec![pair], count: 2, more: true, next_key: Some(b"k2".to_vec().into()) }
+    }
+
+    #[tokio::test]
+    async fn a_list_gives_up_its_pages_if_memory_runs_short_while_it_waits_for_the_next() {
+        let node = Arc::new(Full(Notify::new()));
+        let calls = Calls::new(Arc::clone(&node), Duration::from_hours(1));
+        let memory = ResponseMemory::default();
+        let pages = Pages::new(Range::prefix(b"k").into());
+        let mut list = List::new(ResponseHeader::default(), pages, first_of_two_pages(), &memory);
+
+        let run_short = async {
+            node.0.notified().await;
+            assert!(memory.used_bytes() > 1000, "the first page is kept");
+
+            let others = memory.charge(memory.limit_bytes() / 2);
+            let _second_page = memory.wait();
+            while memory.used_bytes() > others.bytes() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = run_short => {}
+            _ = list.measure(&calls, &memory) => unreachable!(),
+            () = sleep(Duration::from_secs(30)) => panic!("the list waits for its own page"),
+        }
+    }
+}
