@@ -51,7 +51,7 @@ const READS_TOGETHER: usize = 32;
 const MAX_TRANSIT_BYTES: usize = 32 << 20;
 
 /// The response to a write never waits up to this size: its request may have taken as much.
-const TINY_RESPONSE_BYTES: usize = 4 << 10;
+pub const TINY_RESPONSE_BYTES: usize = 4 << 10;
 
 /// The memory of deferred responses, without their values, is a quarter of the limit, or this.
 const MIN_DEFERRED_BYTES: usize = 4 << 20;

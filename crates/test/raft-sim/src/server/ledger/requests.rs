@@ -9,13 +9,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kv_node::reads::TINY_RESPONSE_BYTES;
 use kv_node::replica::{Call, Query};
+use kv_node::reply::reply_bytes;
 use kv_proto::levels::STANDBY_LEVEL;
 use kv_proto::quota::{Fullness, QuotaUnit};
 use kv_proto::standby::StandbyCommand;
 use kv_proto::{
-    ClusterCommand, LeaseCommand, LogCommand, OperationReply, Principal, RpcReply, Transaction,
-    TransactionReply, Write, WriteOutcome,
+    ClusterCommand, Header, LeaseCommand, LogCommand, OperationReply, Principal, RpcReply,
+    Transaction, TransactionReply, Write, WriteOutcome,
 };
 use kv_store::{Applied, Store};
 
@@ -181,7 +183,7 @@ fn is_equivalent(allowed: &Applied, received: &Applied) -> bool {
     }
 }
 
-/// Summarizes the reply to a write that may return pairs.
+/// Summarizes the reply to a write, if it is large enough to wait for memory.
 fn without_pairs(reply: &RpcReply) -> Option<WriteOutcome> {
     fn deleted_by(transaction: &TransactionReply) -> u64 {
         let of_operation = |reply: &OperationReply| match reply {
@@ -190,6 +192,10 @@ fn without_pairs(reply: &RpcReply) -> Option<WriteOutcome> {
             _ => 0,
         };
         transaction.replies.iter().map(of_operation).sum()
+    }
+
+    if reply_bytes(&Ok((Header::default(), reply.clone()))) <= TINY_RESPONSE_BYTES {
+        return None;
     }
 
     let (succeeded, deleted) = match reply {
