@@ -12,8 +12,8 @@ pub(crate) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 pub(crate) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 pub(crate) const OBSERVE: &str = "/v3electionpb.Election/Observe";
-const LOCK: &str = "/v3lockpb.Lock/Lock";
-const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
+pub(crate) const LOCK: &str = "/v3lockpb.Lock/Lock";
+pub(crate) const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 pub(crate) const HEALTH: &str = "/grpc.health.v1.Health/Watch";
 const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 /// Reflection under its older name.

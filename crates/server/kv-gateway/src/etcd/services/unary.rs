@@ -10,7 +10,7 @@ use kv_node::memory::{Charge, ResponseMemory};
 
 use crate::etcd::basics::format::Format;
 use crate::etcd::basics::meters::Metered;
-use crate::etcd::basics::paths::{DELETE, PUT, TXN};
+use crate::etcd::basics::paths::{CAMPAIGN, DELETE, LOCK, PUT, TXN};
 use crate::etcd::encoding::stream::Responder;
 use crate::etcd::large::delivery::Effect;
 use crate::etcd::large::lists::List;
@@ -50,7 +50,10 @@ impl<N: Node> Etcd<N> {
         metered: Metered,
     ) -> Body {
         let etcd = Arc::clone(self);
-        let effect = if matches!(path, PUT | DELETE | TXN) { Effect::Write } else { Effect::Read };
+        let effect = match path {
+            PUT | DELETE | TXN | LOCK | CAMPAIGN => Effect::Write,
+            _ => Effect::Read,
+        };
         let (responder, body) = Responder::new(format, self.meters(), &metered);
 
         tokio::spawn(async move {
