@@ -27,8 +27,12 @@ use kv_node::request_memory::{Login, RequestMemory};
 /// So the first may hold a thousand streams, and there is always some left for the next one.
 const EXCESS_BYTES: usize = 16 << 20;
 
-/// A connection may hold this much whatever the others do: enough for a few streams.
+/// A connection may hold this much whatever the others do: enough for a few calls.
 const OWN_BYTES: usize = 32 << 10;
+
+/// The streams that it may open while the heap may run short: enough to renew a lease, and to wait
+/// for a lock or for events.
+const OWN_STREAMS: usize = 2;
 
 /// What it may hold before any request with a login: enough for a few logins and probes.
 const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
@@ -133,13 +137,36 @@ impl Memory {
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes
     }
 
-    /// Returns true if this connection must not get another kept response. Thousands of modest
-    /// connections can fill the heap together, so each then gets one at a time.
-    pub(crate) fn is_overcommitted(&self, max_bytes: usize) -> bool {
-        let heap = self.requests.heap();
-        self.promised.bytes() > 0
-            && heap.is_full()
-            && self.all_bytes() > heap.share_until_rejection(max_bytes)
+    /// Returns whether this connection may have another kept response. It always gets one at a
+    /// time, because that may be the call that releases a lock for which its other streams wait.
+    pub(crate) fn admits_kept_response(&self, max_bytes: usize) -> bool {
+        if self.kept_responses() == 0 {
+            return true;
+        }
+
+        // Thousands of modest connections can fill the heap together.
+        let is_overcommitted = self.requests.heap().is_full() && self.is_used_up(max_bytes);
+        !is_overcommitted && !self.is_exhausted(max_bytes)
+    }
+
+    /// Returns whether a connection with this many streams may open one without a kept response.
+    ///
+    /// Such a stream can stay for hours. So they stop long before the heap is full, which leaves
+    /// memory for the first ones of all other connections.
+    pub(crate) fn admits_other_stream(&self, streams: usize, max_bytes: usize) -> bool {
+        let is_overcommitted = streams - self.kept_responses() >= OWN_STREAMS
+            && self.requests.heap().may_run_short()
+            && self.is_used_up(max_bytes);
+        !is_overcommitted && !self.is_exhausted(max_bytes)
+    }
+
+    /// Returns whether all connections together hold more than the heap can spare for them.
+    fn is_used_up(&self, max_bytes: usize) -> bool {
+        self.all_bytes() > self.requests.heap().share_until_rejection(max_bytes)
+    }
+
+    fn kept_responses(&self) -> usize {
+        self.promised.bytes() / NARROW_BUFFER_BYTES
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {

@@ -533,12 +533,15 @@ impl Session {
 
         let Limits { streams, memory_bytes, keeps_response, .. } = self.limits;
         let is_kept = request.as_ref().is_some_and(keeps_response);
+        let has_memory = if is_kept {
+            self.memory.admits_kept_response(memory_bytes)
+        } else {
+            self.memory.admits_other_stream(self.streams.len(), memory_bytes)
+        };
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
         } else {
-            let lacks_memory = self.memory.is_exhausted(memory_bytes)
-                || (is_kept && self.memory.is_overcommitted(memory_bytes));
-            lacks_memory.then_some(Exceeded::MemoryBytes(memory_bytes))
+            (!has_memory).then_some(Exceeded::MemoryBytes(memory_bytes))
         };
 
         match (request, exceeded) {

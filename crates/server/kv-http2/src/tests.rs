@@ -499,6 +499,25 @@ fn a_modest_client_has_eight_calls_beside_any_number_of_hoarders() {
 }
 
 #[test]
+fn a_connection_full_of_waiting_streams_still_gets_one_call_at_a_time() {
+    /// `GET /` with `http`.
+    const CALL: &[u8] = &[0x82, 0x84, 0x86];
+    let keeps_response = |head: &Head| head.method == hyper::Method::GET;
+    let limits = Limits { streams: 5000, memory_bytes: 0, keeps_response, ..LIMITS };
+    let mut session = Session::new(Memory::default(), limits);
+
+    let mut waits = Vec::new();
+    let opened = frames((1..3000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
+    session.receive(&opened, &mut waits).unwrap();
+    assert!(waits.len() < 1500, "the connection is exhausted");
+
+    let mut calls = Vec::new();
+    let opened = frames([3001, 3003].map(|id| (HEADERS, END_HEADERS, id, CALL)));
+    session.receive(&opened[PREFACE.len()..], &mut calls).unwrap();
+    assert_eq!(calls.len(), 1);
+}
+
+#[test]
 fn only_a_client_that_reads_too_little_loses_kept_responses() {
     for (read_mib, is_kept) in [(0_u32, false), (1, false), (16, true)] {
         let (mut session, last) = session_with_excess(&Memory::default());

@@ -110,7 +110,7 @@ impl HeapLimit {
 
     /// Returns whether the node would be short of memory if its connections became busy.
     #[inline]
-    pub(crate) fn may_run_short(&self) -> bool {
+    pub fn may_run_short(&self) -> bool {
         !self.can_hold(self.short_bytes())
     }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use etcd_messages::{
-    Compare, CompareTarget, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    RequestOp, RequestOpRequest, SortTarget, TxnRequest, WatchCreateRequest, WatchRequest,
-    WatchRequestRequestUnion, WatchResponse,
+    Compare, CompareTarget, DeleteRangeRequest, LeaseGrantRequest, LockRequest, PutRequest,
+    RangeRequest, RequestOp, RequestOpRequest, SortTarget, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchRequestRequestUnion, WatchResponse,
 };
 use kv_proto::{
     ClientHello, Command, Delete, LeaseCommand, Operation, Put, Range, Revision, Rpc, RpcReply,
@@ -29,6 +29,8 @@ use super::protocols::{Protocol, TXN};
 /// The range of the keys in [`Data`].
 pub(super) const FIRST_KEY: &[u8] = b"data/";
 const END_KEY: &[u8] = b"data0";
+
+pub(super) const LOCK: &str = "/v3lockpb.Lock/Lock";
 
 /// Longer than any test takes.
 const TIMEOUT_MILLIS: u32 = 600_000;
@@ -60,6 +62,8 @@ pub(super) enum Habit {
     Watch,
     /// Creates this many watches of long keys in each call, and cancels none.
     Leak(usize),
+    /// Takes a lock, or waits for it, and never releases it. A native client waits with a watch.
+    Lock,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +96,10 @@ struct Client {
 
 pub(super) fn key(number: usize) -> Vec<u8> {
     format!("data/{number:05}").into_bytes()
+}
+
+fn lock_name(key: &[u8]) -> Vec<u8> {
+    [b"lock-", key].concat()
 }
 
 impl Crowd {
@@ -187,6 +195,7 @@ impl Habit {
                 return Rpc::Watch(watch);
             }
             Self::Leak(_) => return Rpc::Watch(Watch::key(Self::LEAKED_KEY)),
+            Self::Lock => return Rpc::Watch(Watch::key(lock_name(key))),
             Self::Put(_) => Write::Command(Command::Put(Put::new(key, &value))),
             Self::Take => {
                 Write::Command(Command::Delete(Delete { prev: true, ..Delete::key(key) }))
@@ -270,11 +279,13 @@ impl Habit {
                 let request = watch(WatchCreateRequest { key, ..WatchCreateRequest::default() });
                 (WATCH, request.repeat(watches).into())
             }
+            Self::Lock => (LOCK, encode(&LockRequest { name: lock_name(&key).into(), lease: 0 })),
         }
     }
 
     fn json(self, key: &[u8], data: &Data) -> (&'static str, String) {
         let base64 = |bytes: &[u8]| BASE64_STANDARD.encode(bytes);
+        let lock = base64(&lock_name(key));
         let key = base64(key);
         let [first, end] = [FIRST_KEY, END_KEY].map(base64);
         let list = |name: &str, value: u64| json!({ "key": first, "range_end": end, name: value });
@@ -305,6 +316,7 @@ impl Habit {
                 let list = json!({ "request_range": list("limit", Self::LISTED_KEYS.into()) });
                 ("kv/txn", json!({ "success": [put, list] }))
             }
+            Self::Lock => ("lock/lock", json!({ "name": lock })),
             Self::Grant => ("lease/grant", json!({ "TTL": 60 })),
             Self::Watch => {
                 ("watch", json!({ "create_request": list("start_revision", data.revisions[0]) }))

@@ -12,21 +12,24 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use etcd_messages::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
-    RequestOp, RequestOpRequest, ResponseOpResponse, TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LockRequest, PutRequest,
+    PutResponse, RangeResponse, RequestOp, RequestOpRequest, ResponseOpResponse, TxnRequest,
+    TxnResponse,
 };
 use kv_proto::auth::Right;
 use kv_proto::{Operation, Put, Range, Setting, Transaction};
 use kv_testkit::etcd::watch::{create, keys, next};
-use kv_testkit::etcd::{PUT, connect, put, range};
-use kv_testkit::{Cluster, Need, require, users};
+use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
+use kv_testkit::{Cluster, Need, require, users, wait_for};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Barrier;
 use tokio::task::{LocalSet, spawn_local};
 
-use super::crowd::{Crowd, Data, Habit, Outcome, Reader, key};
+use super::crowd::{Crowd, Data, Habit, LOCK, Outcome, Reader, key};
 use super::protocols::{Protocol, TXN};
 use super::{MIB, capped_node, peak_mib};
+
+const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
 const NODE_MIB: u64 = 256;
 pub(super) const MEGABYTE: usize = 1_000_000;
@@ -66,6 +69,13 @@ impl Draws {
         let (connections, calls) = self.of(&[(4, 100), (40, 20), (300, 1), (300, 4), (900, 1)]);
         let reader = self.of(&[Reader::Prompt, Reader::Prompt, Reader::Slow, Reader::Stalled]);
         Crowd { habit, protocol: self.of(&Protocol::ALL), connections, calls, reader }
+    }
+
+    /// With four other crowds, this one stays within the node's 4096 connections.
+    fn lock_crowd(&mut self) -> Crowd {
+        let (connections, calls) = self.of(&[(4, 100), (40, 20), (300, 1), (300, 4)]);
+        let protocol = self.of(&Protocol::ALL);
+        Crowd { habit: Habit::Lock, protocol, connections, calls, reader: Reader::Prompt }
     }
 }
 
@@ -121,7 +131,7 @@ fn repeat(is_over: &AtomicBool, mut round: impl FnMut()) {
 fn keep_a_lease(cluster: &Cluster, is_over: &AtomicBool) {
     let mut client = connect(cluster, 1);
     let grant = LeaseGrantRequest { id: 7, ttl: 10 };
-    client.call::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
+    client.call::<()>(GRANT, &grant).unwrap();
 
     let mut renewals = client.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]).unwrap();
     let mut slowest = Duration::ZERO;
@@ -151,6 +161,27 @@ fn make_small_calls(cluster: &Cluster, is_over: &AtomicBool) {
             assert_eq!(protocol.send(&address, &write), Ok(()), "{protocol:?}");
             assert_eq!(next(&mut watch).events.len(), 1);
         }
+    });
+}
+
+/// Writes over a connection on which a call waits for a lock. No write may fail.
+fn write_beside_a_waiting_lock(cluster: &Cluster, is_over: &AtomicBool) {
+    let mut client = connect(cluster, 1);
+    let [holder, waiter] = [8, 9].map(|id| {
+        client.call::<()>(GRANT, &LeaseGrantRequest { id, ttl: 3600 }).unwrap();
+        LockRequest { name: "lock".into(), lease: id }
+    });
+    client.call::<()>(LOCK, &holder).unwrap();
+
+    let mut wait = client.open(LOCK, &[]).unwrap();
+    wait.send(&waiter);
+    wait.finish();
+    // The call borrows the client, and would be reset if it were dropped.
+    std::mem::forget(wait);
+
+    repeat(is_over, || client.call(PUT, &put("beside", "value")).unwrap());
+    wait_for("the place in the queue", || {
+        client.call::<RangeResponse>(RANGE, &range("lock/9", "")).unwrap().kvs.pop()
     });
 }
 
@@ -186,6 +217,7 @@ fn run(cluster: &Cluster, data: &Rc<Data>, crowds: &[Crowd], duration: Duration)
             let small_client = [
                 scope.spawn(|| keep_a_lease(cluster, &is_over)),
                 scope.spawn(|| make_small_calls(cluster, &is_over)),
+                scope.spawn(|| write_beside_a_waiting_lock(cluster, &is_over)),
             ];
 
             let finish = async {
@@ -233,8 +265,11 @@ fn no_mix_of_clients_exhausts_a_small_node_or_fails_a_small_client() {
         let mut draws = Draws(seed);
         let value_bytes = draws.of(&[10_000, 60_000, 200_000, MEGABYTE, MEGABYTE]);
         let keys = draws.of(&[4, 20, 70]) * MEGABYTE / value_bytes;
-        let crowds: Vec<_> = (0..draws.of(&[2, 3, 4])).map(|_| draws.crowd()).collect();
+        let mut crowds: Vec<_> = (0..draws.of(&[2, 3, 4])).map(|_| draws.crowd()).collect();
         let index_mib = draws.of(&[0, 0, 0, 50]);
+        if draws.of(&[false, false, true]) {
+            crowds.push(draws.lock_crowd());
+        }
         println!("seed {seed}: {index_mib} MiB, {keys} values of {value_bytes} bytes, {crowds:?}");
 
         let cluster = small_node();
@@ -327,6 +362,21 @@ fn thousands_of_unread_results_of_writes_do_not_exhaust_a_node() {
         };
         run(&cluster, &fill(&cluster, 1, 60_000), &[crowd], 2 * MIX_DURATION);
     }
+}
+
+#[test]
+fn thousands_of_waits_for_locks_do_not_exhaust_a_node() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+
+    let crowd = Crowd {
+        habit: Habit::Lock,
+        protocol: Protocol::Grpc,
+        connections: 3900,
+        calls: 8,
+        reader: Reader::Prompt,
+    };
+    run(&cluster, &fill(&cluster, 1000, 10), &[crowd], 2 * MIX_DURATION);
 }
 
 #[test]
