@@ -8,7 +8,7 @@ use hyper::header::{
     ALLOW, CONNECTION, CONTENT_TYPE, DATE, HOST, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode};
-use kv_http2::{Body, GRACE_PERIOD, Head, Limits, Memory, Service, StreamHandle};
+use kv_http2::{Body, GRACE_PERIOD, Head, Limits, Memory, Service, StreamHandle, StreamKind};
 use kv_node::request_memory::Login;
 use kv_proto::auth::CertifiedUser;
 use kv_proto::{Caller, Setting};
@@ -90,19 +90,17 @@ impl<N: Node> Service for Routes<N> {
             advertised_streams: self.etcd.settings().max_concurrent_streams,
             memory_bytes: limit(Setting::MaxAnswerMemory),
             explain: etcd::explain_rejection,
-            keeps_response: is_short_call,
+            kind_of,
         }
     }
 }
 
-/// Returns whether a request is a short call of etcd's API. Those include all writes that a client
-/// cannot repeat.
-fn is_short_call(head: &Head) -> bool {
+fn kind_of(head: &Head) -> StreamKind {
     let path = head.path.path();
     if etcd::is_grpc(head) {
-        return !etcd::may_last_long(path);
+        return etcd::stream_kind(path);
     }
-    etcd::json_method(path).is_some_and(|method| !etcd::may_last_long(&method.path))
+    etcd::json_method(path).map_or(StreamKind::Other, |method| etcd::stream_kind(&method.path))
 }
 
 impl<N: Node> Routes<N> {

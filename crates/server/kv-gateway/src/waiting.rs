@@ -9,7 +9,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kv_http2::{Body, Head, Limits, Memory, Service, Socket, StreamHandle};
+use kv_http2::{Body, Head, Limits, Memory, Service, Socket, StreamHandle, StreamKind};
 use tokio::io::{AsyncReadExt, join, split};
 use tokio::time::{sleep, timeout};
 use wire::transport::Transport;
@@ -142,7 +142,7 @@ impl Service for Waiting {
             advertised_streams: None,
             memory_bytes: 0,
             explain: |_, _| None,
-            keeps_response: |_| false,
+            kind_of: |_| StreamKind::Other,
         }
     }
 }

@@ -67,8 +67,8 @@ use self::throughput::Throughput;
 pub use self::body::{Body, Streamed};
 pub use self::frame::has_request;
 pub use self::head::{Fields, Head};
-pub use self::memory::{Memory, WrittenBytes};
-pub use self::session::{Exceeded, Limits};
+pub use self::memory::{Exceeded, Memory, StreamKind, WrittenBytes};
+pub use self::session::Limits;
 pub use self::socket::Socket;
 pub use self::wait_limit::WaitLimit;
 

@@ -7,13 +7,13 @@
 //!
 //! # Kept responses
 //!
-//! A client cannot repeat a write whose response it has lost. So the service may have a response
+//! A client cannot repeat a write whose response it has lost. So the response to a call is
 //! *kept*, even if its connection is beyond its share. That content is the connection's *excess*.
 //! It is not in this count, or it would make the calls of other clients fail. Three rules bound it:
 //!
 //! * The heap has [promised](Promise) the stream a narrow buffer, and the service passes on more
 //!   at a time only while the heap has memory to spare.
-//! * A connection beyond its share gets no further streams.
+//! * A connection beyond its share gets one call at a time, and no other stream.
 //! * A client that does not read its excess loses it.
 
 use std::sync::Arc;
@@ -30,12 +30,36 @@ const EXCESS_BYTES: usize = 16 << 20;
 /// A connection may hold this much whatever the others do: enough for a few calls.
 const OWN_BYTES: usize = 32 << 10;
 
-/// The streams that it may open while the heap may run short: enough to renew a lease, and to wait
-/// for a lock or for events.
-const OWN_STREAMS: usize = 2;
+/// It may have this many [waits](StreamKind::Wait) even if the heap may run short.
+const OWN_WAITS: usize = 2;
 
 /// What it may hold before any request with a login: enough for a few logins and probes.
 const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
+
+/// What a stream is for, which decides when it is admitted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StreamKind {
+    /// A short call, whose response is kept for a client that reads. While the heap may run short,
+    /// its stream must hold at most a narrow buffer.
+    Call,
+    /// A wait for events or for a lock, which can last for hours.
+    Wait,
+    /// The renewals of leases, which last as long. A connection's waits must not keep them out.
+    Renewals,
+    /// A request that ends by itself, and that its client can repeat.
+    #[default]
+    Other,
+}
+
+/// A limit that a request exceeds, with its value.
+#[derive(Clone, Copy, Debug)]
+pub enum Exceeded {
+    Streams(usize),
+    MemoryBytes(usize),
+    /// The waits or renewals that a connection may have while the heap may run short.
+    LongStreams,
+    HeadBytes(u32),
+}
 
 /// Counts the bytes of one connection, and those of all connections together. Connections without a
 /// login have a separate sum, so they cannot make the requests of the others fail.
@@ -43,6 +67,8 @@ const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
 pub struct Memory {
     own_bytes: usize,
     promised: Promise,
+    /// The number of streams of each [`StreamKind`].
+    open_streams: [usize; 4],
     login: Login,
     sums: Arc<Sums>,
     requests: RequestMemory,
@@ -83,6 +109,7 @@ impl Memory {
         Self {
             own_bytes: 0,
             promised: requests.heap().promise(),
+            open_streams: [0; 4],
             login: Login::Valid,
             sums: Arc::default(),
             requests,
@@ -137,36 +164,27 @@ impl Memory {
         self.own_bytes > own_bytes && self.all_bytes() > max_bytes
     }
 
-    /// Returns whether this connection may have another kept response. It always gets one at a
-    /// time, because that may be the call that releases a lock for which its other streams wait.
-    pub(crate) fn admits_kept_response(&self, max_bytes: usize) -> bool {
-        if self.kept_responses() == 0 {
-            return true;
+    /// Returns the limit that another stream of this kind would exceed, if there is one.
+    pub(crate) fn exceeded_by(&self, kind: StreamKind, max_bytes: usize) -> Option<Exceeded> {
+        let open = self.open_streams[kind as usize];
+        // This call may release the lock for which the connection's other streams wait.
+        if kind == StreamKind::Call && open == 0 {
+            return None;
+        }
+        if self.is_exhausted(max_bytes) {
+            return Some(Exceeded::MemoryBytes(max_bytes));
         }
 
-        // Thousands of modest connections can fill the heap together.
-        let is_overcommitted = self.requests.heap().is_full() && self.is_used_up(max_bytes);
-        !is_overcommitted && !self.is_exhausted(max_bytes)
-    }
-
-    /// Returns whether a connection with this many streams may open one without a kept response.
-    ///
-    /// Such a stream can stay for hours. So they stop long before the heap is full, which leaves
-    /// memory for the first ones of all other connections.
-    pub(crate) fn admits_other_stream(&self, streams: usize, max_bytes: usize) -> bool {
-        let is_overcommitted = streams - self.kept_responses() >= OWN_STREAMS
-            && self.requests.heap().may_run_short()
-            && self.is_used_up(max_bytes);
-        !is_overcommitted && !self.is_exhausted(max_bytes)
-    }
-
-    /// Returns whether all connections together hold more than the heap can spare for them.
-    fn is_used_up(&self, max_bytes: usize) -> bool {
-        self.all_bytes() > self.requests.heap().share_until_rejection(max_bytes)
-    }
-
-    fn kept_responses(&self) -> usize {
-        self.promised.bytes() / NARROW_BUFFER_BYTES
+        // Thousands of modest connections can fill the heap together. Long streams stop well before
+        // that, because they would not return the memory that the other connections need.
+        let heap = self.requests.heap();
+        let exceeded = match kind {
+            StreamKind::Call if heap.is_full() => Exceeded::MemoryBytes(max_bytes),
+            StreamKind::Wait if open >= OWN_WAITS && heap.may_run_short() => Exceeded::LongStreams,
+            StreamKind::Renewals if open > 0 && heap.may_run_short() => Exceeded::LongStreams,
+            _ => return None,
+        };
+        (self.all_bytes() > heap.share_until_rejection(max_bytes)).then_some(exceeded)
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {
@@ -179,12 +197,18 @@ impl Memory {
         self.sum().fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn add_kept_response(&mut self) {
-        self.promised.add(NARROW_BUFFER_BYTES);
+    pub(crate) fn add_stream(&mut self, kind: StreamKind) {
+        self.open_streams[kind as usize] += 1;
+        if kind == StreamKind::Call {
+            self.promised.add(NARROW_BUFFER_BYTES);
+        }
     }
 
-    pub(crate) fn remove_kept_response(&mut self) {
-        self.promised.remove(NARROW_BUFFER_BYTES);
+    pub(crate) fn remove_stream(&mut self, kind: StreamKind) {
+        self.open_streams[kind as usize] -= 1;
+        if kind == StreamKind::Call {
+            self.promised.remove(NARROW_BUFFER_BYTES);
+        }
     }
 
     pub(crate) fn all_bytes(&self) -> usize {

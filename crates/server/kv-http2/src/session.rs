@@ -37,7 +37,7 @@ use crate::frame::{self, Code, Frame, MAX_NUMBER, MAX_PAYLOAD_BYTES, StreamId, V
 use crate::head::{Fields, Head, MAX_HEAD_BYTES, PartialHead};
 use crate::hpack::{Decoder, Encoder, GRPC_OK, GRPC_TYPE, Plain, plain};
 use crate::inflow::{DEFAULT_WINDOW_BYTES, Inflow, Upload};
-use crate::memory::Memory;
+use crate::memory::{Exceeded, Memory, StreamKind};
 
 /// Beyond this much output, the content of responses waits in its stream.
 const FULL_OUTPUT_BYTES: usize = 128 << 10;
@@ -92,17 +92,7 @@ pub struct Limits {
     /// Returns the fields of a response that explains why a request with these fields is rejected.
     /// Without one, the request is reset.
     pub explain: fn(Exceeded, &Fields) -> Option<HeaderMap>,
-    /// Returns whether the response to a request is kept for a client that reads, even beyond
-    /// `memory_bytes`. While the heap may run short, its stream must hold at most a narrow buffer.
-    pub keeps_response: fn(&Head) -> bool,
-}
-
-/// A limit that a request exceeds, with its value.
-#[derive(Clone, Copy, Debug)]
-pub enum Exceeded {
-    Streams(usize),
-    MemoryBytes(usize),
-    HeadBytes(u32),
+    pub kind_of: fn(&Head) -> StreamKind,
 }
 
 #[derive(Debug)]
@@ -189,7 +179,7 @@ struct Stream {
     has_lost_content: bool,
 
     has_response: bool,
-    is_kept: bool,
+    kind: StreamKind,
     unsent: Bytes,
     /// The same content was unsent at the last check of the excess.
     is_overdue: bool,
@@ -359,9 +349,7 @@ impl Session {
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         self.memory.remove(stream.head_bytes + stream.response_bytes);
-        if stream.is_kept {
-            self.memory.remove_kept_response();
-        }
+        self.memory.remove_stream(stream.kind);
 
         self.inflow.forget(&stream.upload);
         wake(&mut stream.reader);
@@ -531,17 +519,12 @@ impl Session {
         let lacks_content = is_last && missing_bytes.is_some_and(|bytes| bytes > 0);
         let request = head.finish().filter(|_| !lacks_content);
 
-        let Limits { streams, memory_bytes, keeps_response, .. } = self.limits;
-        let is_kept = request.as_ref().is_some_and(keeps_response);
-        let has_memory = if is_kept {
-            self.memory.admits_kept_response(memory_bytes)
-        } else {
-            self.memory.admits_other_stream(self.streams.len(), memory_bytes)
-        };
+        let Limits { streams, memory_bytes, kind_of, .. } = self.limits;
+        let kind = request.as_ref().map_or_default(kind_of);
         let exceeded = if self.streams.len() >= streams {
             Some(Exceeded::Streams(streams))
         } else {
-            (!has_memory).then_some(Exceeded::MemoryBytes(memory_bytes))
+            self.memory.exceeded_by(kind, memory_bytes)
         };
 
         match (request, exceeded) {
@@ -557,14 +540,12 @@ impl Session {
                     missing_bytes,
                     head_bytes,
                     window_bytes,
-                    is_kept,
+                    kind,
                     ..Stream::default()
                 };
 
                 self.memory.add(head_bytes);
-                if is_kept {
-                    self.memory.add_kept_response();
-                }
+                self.memory.add_stream(kind);
                 self.streams.insert(id, stream);
                 requests.push((id, request));
             }
@@ -973,7 +954,7 @@ impl Session {
         if is_short || !self.memory.is_exhausted(self.limits.memory_bytes) {
             stream.response_bytes = content.len();
             self.memory.add(content.len());
-        } else if stream.is_kept {
+        } else if stream.kind == StreamKind::Call {
             self.sent_since_excess_bytes.get_or_insert(0);
             // The connection starts its checks, although no output may follow.
             wake(&mut self.connection);

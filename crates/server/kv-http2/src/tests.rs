@@ -23,7 +23,7 @@ pub(crate) const LIMITS: Limits = Limits {
     advertised_streams: None,
     memory_bytes: 64 << 20,
     explain: |_, _| None,
-    keeps_response: |_| false,
+    kind_of: |_| StreamKind::Other,
 };
 
 impl Service for Echo {
@@ -454,7 +454,7 @@ fn a_connection_without_memory_keeps_short_responses() {
 
 /// Returns a session with 200 kept responses of 1 MiB, most of them beyond its share, and the last.
 fn session_with_excess(memory: &Memory) -> (Session, StreamId) {
-    let limits = Limits { keeps_response: |_| true, ..LIMITS };
+    let limits = Limits { kind_of: |_| StreamKind::Call, ..LIMITS };
     let mut session = Session::new(memory.for_connection(), limits);
     let mut requests = Vec::new();
     let opened = frames((1..400).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
@@ -483,7 +483,7 @@ fn kept_responses_do_not_take_the_share_of_another_connection() {
 #[test]
 fn a_modest_client_has_eight_calls_beside_any_number_of_hoarders() {
     let memory = Memory::default();
-    let limits = Limits { streams: 5000, memory_bytes: 0, keeps_response: |_| true, ..LIMITS };
+    let limits = Limits { streams: 5000, memory_bytes: 0, kind_of: |_| StreamKind::Call, ..LIMITS };
     let opened = frames((1..3000).step_by(2).map(|id| (HEADERS, END_HEADERS, id, POST)));
 
     let mut sessions = Vec::new();
@@ -502,8 +502,9 @@ fn a_modest_client_has_eight_calls_beside_any_number_of_hoarders() {
 fn a_connection_full_of_waiting_streams_still_gets_one_call_at_a_time() {
     /// `GET /` with `http`.
     const CALL: &[u8] = &[0x82, 0x84, 0x86];
-    let keeps_response = |head: &Head| head.method == hyper::Method::GET;
-    let limits = Limits { streams: 5000, memory_bytes: 0, keeps_response, ..LIMITS };
+    let kind_of =
+        |head: &Head| if head.method.is_safe() { StreamKind::Call } else { StreamKind::Wait };
+    let limits = Limits { streams: 5000, memory_bytes: 0, kind_of, ..LIMITS };
     let mut session = Session::new(Memory::default(), limits);
 
     let mut waits = Vec::new();

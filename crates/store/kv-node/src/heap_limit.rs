@@ -6,7 +6,7 @@
 //!
 //! A connection may fill its [`Buffers`] at any time, without asking a budget. So the budgets that
 //! make calls wait also leave room for its [`Allowance`]. Those that reject calls do not, because
-//! most connections stay idle.
+//! most connections stay idle. Only the limit for a connection's long streams does.
 //!
 //! A call that was admitted needs memory for its response later. That [`Promise`] counts as used.
 //!

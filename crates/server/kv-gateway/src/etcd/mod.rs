@@ -17,7 +17,7 @@ mod services;
 mod state;
 
 pub(crate) use self::basics::meters::{CODE_NAMES, Meters};
-pub(crate) use self::basics::paths::{is_grpc_path, may_last_long};
+pub(crate) use self::basics::paths::{is_grpc_path, stream_kind};
 pub use self::encoding::fuzzing;
 pub(crate) use self::encoding::grpc::{
     Call as GrpcCall, explain_rejection, grpc_unavailable, is_grpc,

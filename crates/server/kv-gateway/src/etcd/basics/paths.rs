@@ -1,5 +1,7 @@
 //! The paths of the most frequent gRPC methods, and of those that stream.
 
+use kv_http2::StreamKind;
+
 use super::schema::SCHEMA;
 
 pub(crate) const GET: &str = "/etcdserverpb.KV/Range";
@@ -38,9 +40,15 @@ pub(crate) fn is_stream(path: &str) -> bool {
     )
 }
 
-/// Returns whether a method can last for hours. Its client can resume any of these.
-pub(crate) fn may_last_long(path: &str) -> bool {
-    is_stream(path) || matches!(path, LOCK | CAMPAIGN)
+/// Returns how HTTP/2 treats a method. Every write that a client cannot repeat is a short call.
+pub(crate) fn stream_kind(path: &str) -> StreamKind {
+    match path {
+        KEEP_ALIVE => StreamKind::Renewals,
+        LOCK | CAMPAIGN => StreamKind::Wait,
+        _ if is_endless(path) => StreamKind::Wait,
+        _ if is_stream(path) => StreamKind::Other,
+        _ => StreamKind::Call,
+    }
 }
 
 /// Returns whether a stream runs until its client leaves, and can be resumed at any point.

@@ -36,6 +36,13 @@ const SPLIT: &str = "split the request, or raise max-request-bytes";
 
 const CANCELLED: Status = Status::new(Code::Cancelled, "context canceled");
 
+/// With this code, etcd's Go client resumes a watch, at another member if it knows one.
+const NO_MEMORY_FOR_STREAM: Status = Status::new(
+    Code::Unavailable,
+    "etcdserver: the node has no memory for another stream or lock wait of this connection: use \
+     another node, or add memory",
+);
+
 /// The conditions under which a client wants its call to fail rather than wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CallLimits {
@@ -179,16 +186,20 @@ pub(crate) fn explain_rejection(exceeded: Exceeded, request: &Fields) -> Option<
         return None;
     }
 
+    let reached = |kind: LimitKind, limit: usize| Status {
+        code: Code::ResourceExhausted,
+        ..kind.reached(limit as u64).into()
+    };
     let status = match exceeded {
-        Exceeded::Streams(limit) => LimitKind::Streams.reached(limit as u64).into(),
-        Exceeded::MemoryBytes(limit) => LimitKind::ResponseMemory.reached(limit as u64).into(),
+        Exceeded::Streams(limit) => reached(LimitKind::Streams, limit),
+        Exceeded::MemoryBytes(limit) => reached(LimitKind::ResponseMemory, limit),
+        Exceeded::LongStreams => NO_MEMORY_FOR_STREAM,
         Exceeded::HeadBytes(limit) => {
             let text = format!("grpc: the request's metadata exceeds the limit of {limit} bytes");
             Status::with_text(Code::ResourceExhausted, text)
         }
     };
 
-    let status = Status { code: Code::ResourceExhausted, ..status };
     let (head, _) = unary_response(Err(status)).into_parts();
     Some(head.headers)
 }
