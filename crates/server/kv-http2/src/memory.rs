@@ -13,7 +13,7 @@
 //!
 //! * The heap has [promised](Promise) the stream a narrow buffer, and the service passes on more
 //!   at a time only while the heap has memory to spare.
-//! * A connection beyond its share gets one call at a time, and no other stream.
+//! * A connection beyond its share gets one call and one stream of renewals at a time.
 //! * A client that does not read its excess loses it.
 
 use std::sync::Arc;
@@ -30,8 +30,9 @@ const EXCESS_BYTES: usize = 16 << 20;
 /// A connection may hold this much whatever the others do: enough for a few calls.
 const OWN_BYTES: usize = 32 << 10;
 
-/// It may have this many [waits](StreamKind::Wait) even if the heap may run short.
-const OWN_WAITS: usize = 2;
+/// It may have this many waits, and as many streams of renewals, even if the heap may run short.
+/// Go's `KeepAliveOnce` opens a second stream of renewals, and retries that without a pause.
+const OWN_LONG_STREAMS: usize = 2;
 
 /// What it may hold before any request with a login: enough for a few logins and probes.
 const OWN_BYTES_WITHOUT_LOGIN: usize = 64 << 10;
@@ -167,21 +168,26 @@ impl Memory {
     /// Returns the limit that another stream of this kind would exceed, if there is one.
     pub(crate) fn exceeded_by(&self, kind: StreamKind, max_bytes: usize) -> Option<Exceeded> {
         let open = self.open_streams[kind as usize];
-        // This call may release the lock for which the connection's other streams wait.
-        if kind == StreamKind::Call && open == 0 {
+        // These may release or keep the lock for which the connection's other streams wait.
+        if matches!(kind, StreamKind::Call | StreamKind::Renewals) && open == 0 {
             return None;
         }
         if self.is_exhausted(max_bytes) {
             return Some(Exceeded::MemoryBytes(max_bytes));
         }
 
-        // Thousands of modest connections can fill the heap together. Long streams stop well before
-        // that, because they would not return the memory that the other connections need.
+        // Thousands of modest connections can fill the heap together, so further streams leave room
+        // for the first ones of all connections. Long streams stop earlier, because they stay.
         let heap = self.requests.heap();
         let exceeded = match kind {
-            StreamKind::Call if heap.is_full() => Exceeded::MemoryBytes(max_bytes),
-            StreamKind::Wait if open >= OWN_WAITS && heap.may_run_short() => Exceeded::LongStreams,
-            StreamKind::Renewals if open > 0 && heap.may_run_short() => Exceeded::LongStreams,
+            StreamKind::Call if !heap.can_hold(NARROW_BUFFER_BYTES as u64) => {
+                Exceeded::MemoryBytes(max_bytes)
+            }
+            StreamKind::Wait | StreamKind::Renewals
+                if open >= OWN_LONG_STREAMS && heap.may_run_short() =>
+            {
+                Exceeded::LongStreams
+            }
             _ => return None,
         };
         (self.all_bytes() > heap.share_until_rejection(max_bytes)).then_some(exceeded)

@@ -499,11 +499,15 @@ fn a_modest_client_has_eight_calls_beside_any_number_of_hoarders() {
 }
 
 #[test]
-fn a_connection_full_of_waiting_streams_still_gets_one_call_at_a_time() {
-    /// `GET /` with `http`.
+fn a_connection_full_of_waits_still_gets_one_call_and_its_renewals() {
+    /// `GET /` and `GET /index.html`, with `http`.
     const CALL: &[u8] = &[0x82, 0x84, 0x86];
-    let kind_of =
-        |head: &Head| if head.method.is_safe() { StreamKind::Call } else { StreamKind::Wait };
+    const RENEWALS: &[u8] = &[0x82, 0x85, 0x86];
+    let kind_of = |head: &Head| match (head.method.as_str(), head.path.path()) {
+        ("POST", _) => StreamKind::Wait,
+        (_, "/") => StreamKind::Call,
+        _ => StreamKind::Renewals,
+    };
     let limits = Limits { streams: 5000, memory_bytes: 0, kind_of, ..LIMITS };
     let mut session = Session::new(Memory::default(), limits);
 
@@ -512,10 +516,11 @@ fn a_connection_full_of_waiting_streams_still_gets_one_call_at_a_time() {
     session.receive(&opened, &mut waits).unwrap();
     assert!(waits.len() < 1500, "the connection is exhausted");
 
-    let mut calls = Vec::new();
-    let opened = frames([3001, 3003].map(|id| (HEADERS, END_HEADERS, id, CALL)));
-    session.receive(&opened[PREFACE.len()..], &mut calls).unwrap();
-    assert_eq!(calls.len(), 1);
+    let mut admitted = Vec::new();
+    let heads = [(3001, CALL), (3003, CALL), (3005, RENEWALS), (3007, RENEWALS)];
+    let opened = frames(heads.map(|(id, head)| (HEADERS, END_HEADERS, id, head)));
+    session.receive(&opened[PREFACE.len()..], &mut admitted).unwrap();
+    assert_eq!(admitted.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [3001, 3005]);
 }
 
 #[test]

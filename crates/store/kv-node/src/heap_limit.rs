@@ -6,7 +6,7 @@
 //!
 //! A connection may fill its [`Buffers`] at any time, without asking a budget. So the budgets that
 //! make calls wait also leave room for its [`Allowance`]. Those that reject calls do not, because
-//! most connections stay idle. Only the limit for a connection's long streams does.
+//! most connections stay idle. Only the limits for a connection's further streams do.
 //!
 //! A call that was admitted needs memory for its response later. That [`Promise`] counts as used.
 //!
@@ -116,10 +116,6 @@ impl HeapLimit {
 
     pub fn is_short(&self) -> bool {
         self.left_bytes() < self.short_bytes()
-    }
-
-    pub fn is_full(&self) -> bool {
-        self.left_bytes() == 0
     }
 
     /// Returns how much of a budget may be used before calls wait.
