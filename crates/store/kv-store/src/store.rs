@@ -717,8 +717,14 @@ impl Store {
     /// Has everything that was applied committed in half a second, instead of within a minute. Does
     /// not wait for the disk.
     pub fn commit_soon(&self) {
+        self.commit_for_log(0);
+    }
+
+    /// As [`commit_soon`](Self::commit_soon), because the log has grown by `log_bytes` since the
+    /// last call. The commit begins immediately if much log waits for it.
+    pub fn commit_for_log(&self, log_bytes: u64) {
         if let Some(disk) = self.disk() {
-            disk.sources.queue.commit_soon();
+            disk.sources.queue.commit_soon(log_bytes);
         }
     }
 

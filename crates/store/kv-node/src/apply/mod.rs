@@ -210,8 +210,8 @@ impl<H: Host> Applier<H> {
         let took = self.shared.clock.now().since(started);
         self.state.operations.note_apply(took);
 
-        if self.replay_limit.add(entries.len(), entries.size_bytes(), took) {
-            self.store().commit_soon();
+        if let Some(log_bytes) = self.replay_limit.add(entries.len(), entries.size_bytes(), took) {
+            self.store().commit_for_log(log_bytes);
         }
 
         if self.store().member_changes() != member_changes {

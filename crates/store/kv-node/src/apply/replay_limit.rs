@@ -23,19 +23,17 @@ pub(super) struct ReplayLimit {
 }
 
 impl ReplayLimit {
-    /// Adds applied entries. Returns true if the state must be committed.
-    pub(super) fn add(&mut self, entries: usize, bytes: usize, apply_time: Duration) -> bool {
+    /// Adds applied entries. If the state must be committed, returns their size since the last time.
+    pub(super) fn add(&mut self, entries: usize, bytes: usize, took: Duration) -> Option<u64> {
         self.entries += entries as u64;
         self.bytes += bytes as u64;
-        self.apply_time += apply_time;
+        self.apply_time += took;
 
         let is_reached = self.entries >= self.retention.entries
             || self.bytes >= self.retention.bytes.min(MAX_BYTES)
             || self.apply_time >= MAX_APPLY_TIME;
-        if is_reached {
-            *self = Self { retention: self.retention, ..Self::default() };
-        }
-        is_reached
+        let empty = Self { retention: self.retention, ..Self::default() };
+        is_reached.then(|| std::mem::replace(self, empty).bytes)
     }
 }
 
@@ -46,7 +44,7 @@ mod tests {
     /// Returns the numbers of those among 100 equal entries after which a commit is requested.
     fn requests(retention: LogRetention, bytes: usize, millis: u64) -> Vec<u32> {
         let mut limit = ReplayLimit { retention, ..ReplayLimit::default() };
-        (1..=100).filter(|_| limit.add(1, bytes, Duration::from_millis(millis))).collect()
+        (1..=100).filter(|_| limit.add(1, bytes, Duration::from_millis(millis)).is_some()).collect()
     }
 
     #[test]

@@ -361,11 +361,17 @@ impl Queue {
         self.lock().schedule.is_space_low = is_low;
     }
 
-    /// Has the waiting changes committed after the short delay.
-    pub(crate) fn commit_soon(&self) {
+    /// Has the waiting changes committed after the short delay at the latest. Their entries take
+    /// `log_bytes` more in the log than earlier calls have said.
+    pub(crate) fn commit_soon(&self, log_bytes: u64) {
         let mut inner = self.lock();
-        if inner.checkpoint.is_some() && !inner.schedule.is_soon() {
-            inner.schedule.request();
+        if inner.checkpoint.is_none() {
+            return;
+        }
+
+        let delay = inner.schedule.delay();
+        inner.schedule.add_log(log_bytes);
+        if inner.schedule.delay() < delay {
             self.to_writer.notify_one();
         }
     }
