@@ -124,7 +124,7 @@ mod sweep;
 mod tables;
 mod value_log;
 
-pub use apply::{AlarmClearing, LeaseCounts};
+pub use apply::{AlarmClearing, LeaseCounts, without_pairs};
 pub use auth::{Auth, Need, SharedAuth};
 pub use change_search::ChangeSearch;
 pub use changed_keys::ChangedKey;

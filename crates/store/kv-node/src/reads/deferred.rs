@@ -10,7 +10,6 @@
 
 use kv_proto::{
     Bytes, Filters, KeyValue, OperationReply, Range, Revision, RpcReply, TransactionReply,
-    WriteOutcome,
 };
 use kv_store::{Pin, Store, StoreError};
 
@@ -73,14 +72,9 @@ impl Deferred {
 
     /// Returns a response that only tells that the write was applied, and with what effect.
     pub(super) fn without_pairs(mut self) -> Reply {
-        if let Ok((_, reply)) = &mut self.reply.result {
-            let (succeeded, deleted) = match reply {
-                RpcReply::Delete(delete) => (true, delete.deleted),
-                RpcReply::Transaction(reply) => (reply.succeeded, deleted_by(reply)),
-                _ => (true, 0),
-            };
-            *reply = RpcReply::Outcome(WriteOutcome::WithoutPairs { succeeded, deleted });
-        }
+        self.reply.result = self.reply.result.map(|(header, reply)| {
+            (header, RpcReply::Outcome(kv_store::without_pairs(&Ok(reply))))
+        });
         self.reply
     }
 }
@@ -128,13 +122,4 @@ fn add_pairs<'a>(transaction: &'a mut TransactionReply, pairs: &mut Vec<&'a mut 
             _ => {}
         }
     }
-}
-
-fn deleted_by(transaction: &TransactionReply) -> u64 {
-    let deleted = transaction.replies.iter().map(|reply| match reply {
-        OperationReply::Delete(delete) => delete.deleted,
-        OperationReply::Transaction(nested) => deleted_by(nested),
-        _ => 0,
-    });
-    deleted.sum()
 }

@@ -216,7 +216,7 @@ impl Store {
 }
 
 /// Summarizes a result without its key-value pairs.
-pub(super) fn without_pairs(result: &Result<RpcReply, RpcError>) -> WriteOutcome {
+pub fn without_pairs(result: &Result<RpcReply, RpcError>) -> WriteOutcome {
     let (succeeded, deleted) = match result {
         Ok(RpcReply::Delete(delete)) => (true, delete.deleted),
         Ok(RpcReply::Transaction(reply)) => (reply.succeeded, deleted_by(reply)),

@@ -33,6 +33,7 @@ use crate::store::Store;
 
 pub use alarms::AlarmClearing;
 pub(crate) use alarms::{history_share, less_margin};
+pub use identified::without_pairs;
 pub use lease::LeaseCounts;
 pub(crate) use transaction::first_key_of_transaction;
 
