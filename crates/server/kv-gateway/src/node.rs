@@ -163,6 +163,26 @@ macro_rules! stub_other_methods {
 #[cfg(test)]
 pub(crate) use stub_other_methods;
 
+/// A node for tests that reports each request, and responds to none.
+#[cfg(test)]
+#[derive(Default)]
+pub(crate) struct Unresponsive {
+    pub(crate) admitted: tokio::sync::Notify,
+}
+
+#[cfg(test)]
+impl Node for Unresponsive {
+    type Request = ();
+
+    fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
+        self.admitted.notify_one();
+        Ok(())
+    }
+
+    fn submit(&self, _: Vec<()>) {}
+    stub_other_methods!();
+}
+
 /// Keys of a lease in order, and whether there are more.
 pub type LeaseKeys = (Vec<Bytes>, bool);
 

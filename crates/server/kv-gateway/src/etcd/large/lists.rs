@@ -384,33 +384,14 @@ fn pairs_within(pairs: &[KeyValue], max_bytes: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::result::Result;
     use std::sync::Arc;
 
-    use kv_node::admission::Action;
     use kv_node::memory::POLL_INTERVAL;
-    use kv_proto::{Caller, Range, Revision, RpcError, RpcRequest};
-    use tokio::sync::Notify;
+    use kv_proto::{Range, Revision};
     use tokio::time::sleep;
 
     use super::*;
-    use crate::node::stub_other_methods;
-    use crate::{Report, Responder, WatchCall};
-
-    /// A node that reports each read, and has the memory for none.
-    struct Full(Notify);
-
-    impl Node for Full {
-        type Request = ();
-
-        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
-            self.0.notify_one();
-            Ok(())
-        }
-
-        fn submit(&self, _: Vec<()>) {}
-        stub_other_methods!();
-    }
+    use crate::node::Unresponsive;
 
     fn first_of_two_pages() -> RangeReply {
         let pair = KeyValue {
@@ -426,14 +407,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_gives_up_its_pages_if_memory_runs_short_while_it_waits_for_the_next() {
-        let node = Arc::new(Full(Notify::new()));
+        let node = Arc::new(Unresponsive::default());
         let calls = Calls::new(Arc::clone(&node), Duration::from_hours(1));
         let memory = ResponseMemory::default();
         let pages = Pages::new(Range::prefix(b"k").into());
         let mut list = List::new(ResponseHeader::default(), pages, first_of_two_pages(), &memory);
 
         let run_short = async {
-            node.0.notified().await;
+            node.admitted.notified().await;
             assert!(memory.used_bytes() > 1000, "the first page is kept");
 
             let others = memory.charge(memory.limit_bytes() / 2);

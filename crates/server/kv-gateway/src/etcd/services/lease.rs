@@ -352,43 +352,23 @@ fn seconds(millis: u64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use std::result::Result;
     use std::sync::Arc;
     use std::time::Duration;
 
-    use kv_node::admission::Action;
-    use kv_proto::{Caller, RpcRequest};
-    use tokio::sync::Notify;
-
     use super::*;
-    use crate::node::stub_other_methods;
-    use crate::{Report, Responder, Settings, WatchCall};
-
-    /// A leader that reports each request, and commits none.
-    struct Syncing(Notify);
-
-    impl Node for Syncing {
-        type Request = ();
-
-        fn admit(&self, _: Caller, _: RpcRequest<'_>) -> Result<(), RpcError> {
-            self.0.notify_one();
-            Ok(())
-        }
-
-        fn submit(&self, _: Vec<()>) {}
-        stub_other_methods!();
-    }
+    use crate::Settings;
+    use crate::node::Unresponsive;
 
     #[tokio::test]
     async fn a_renewal_does_not_wait_for_the_commit_of_the_previous_one() {
-        let node = Arc::new(Syncing(Notify::new()));
+        let node = Arc::new(Unresponsive::default());
         let etcd = Etcd::new(Arc::clone(&node), Settings::without_timeouts());
 
         let renew_in_turn = async {
             let mut pending = Vec::new();
             for id in 1..=3 {
                 pending.push(etcd.renew(id));
-                node.0.notified().await;
+                node.admitted.notified().await;
             }
         };
         tokio::select! {
