@@ -30,7 +30,7 @@ const EXCESS_BYTES: usize = 16 << 20;
 /// A connection may hold this much whatever the others do: enough for a few calls.
 const OWN_BYTES: usize = 32 << 10;
 
-/// It may have this many waits, and as many streams of renewals, even if the heap may run short.
+/// It may have this many waits, and as many streams of renewals, unless the heap is overrun.
 /// Go's `KeepAliveOnce` opens a second stream of renewals, and retries that without a pause.
 const OWN_LONG_STREAMS: usize = 2;
 
@@ -57,7 +57,7 @@ pub enum StreamKind {
 pub enum Exceeded {
     Streams(usize),
     MemoryBytes(usize),
-    /// The waits or renewals that a connection may have while the heap may run short.
+    /// The memory for waits or for renewals.
     LongStreams,
     HeadBytes(u32),
 }
@@ -97,6 +97,19 @@ impl WrittenBytes {
 struct Sums {
     with_login: AtomicUsize,
     without_login: AtomicUsize,
+    waits: AtomicUsize,
+    renewals: AtomicUsize,
+}
+
+impl Sums {
+    /// Returns the bytes of all streams of this kind, if it is a long one.
+    fn of_long_streams(&self, kind: StreamKind) -> Option<&AtomicUsize> {
+        match kind {
+            StreamKind::Wait => Some(&self.waits),
+            StreamKind::Renewals => Some(&self.renewals),
+            StreamKind::Call | StreamKind::Other => None,
+        }
+    }
 }
 
 impl Default for Memory {
@@ -167,30 +180,41 @@ impl Memory {
 
     /// Returns the limit that another stream of this kind would exceed, if there is one.
     pub(crate) fn exceeded_by(&self, kind: StreamKind, max_bytes: usize) -> Option<Exceeded> {
-        let open = self.open_streams[kind as usize];
         // These may release or keep the lock for which the connection's other streams wait.
-        if matches!(kind, StreamKind::Call | StreamKind::Renewals) && open == 0 {
-            return None;
-        }
-        if self.is_exhausted(max_bytes) {
-            return Some(Exceeded::MemoryBytes(max_bytes));
-        }
+        let is_vital = matches!(kind, StreamKind::Call | StreamKind::Renewals)
+            && self.open_streams[kind as usize] == 0;
+        let is_exceeded =
+            !is_vital && self.is_exhausted(max_bytes) || self.is_crowded(kind, max_bytes);
 
-        // Thousands of modest connections can fill the heap together, so further streams leave room
-        // for the first ones of all connections. Long streams stop earlier, because they stay.
+        is_exceeded.then_some(match kind {
+            StreamKind::Call | StreamKind::Other => Exceeded::MemoryBytes(max_bytes),
+            StreamKind::Wait | StreamKind::Renewals => Exceeded::LongStreams,
+        })
+    }
+
+    /// Returns true if the heap has no room for another stream of this kind.
+    ///
+    /// Thousands of modest connections can fill the heap together, so further streams leave room
+    /// for the first ones of all connections. Each kind may take the shrunk budget before that
+    /// applies, so idle watches do not limit the calls or renewals of another client.
+    fn is_crowded(&self, kind: StreamKind, max_bytes: usize) -> bool {
         let heap = self.requests.heap();
-        let exceeded = match kind {
-            StreamKind::Call if !heap.can_hold(NARROW_BUFFER_BYTES as u64) => {
-                Exceeded::MemoryBytes(max_bytes)
-            }
-            StreamKind::Wait | StreamKind::Renewals
-                if open >= OWN_LONG_STREAMS && heap.may_run_short() =>
-            {
-                Exceeded::LongStreams
-            }
-            _ => return None,
+        let open = self.open_streams[kind as usize];
+
+        let lacks_room = match kind {
+            StreamKind::Call => open > 0 && !heap.can_hold(NARROW_BUFFER_BYTES as u64),
+            StreamKind::Wait | StreamKind::Renewals if open < OWN_LONG_STREAMS => heap.is_overrun(),
+            StreamKind::Wait => heap.may_run_short(),
+            // Later than waits, because all clients of a proxy renew through one connection.
+            StreamKind::Renewals => heap.is_short(),
+            StreamKind::Other => false,
         };
-        (self.all_bytes() > heap.share_until_rejection(max_bytes)).then_some(exceeded)
+
+        let held_bytes = || {
+            let sum = self.sums.of_long_streams(kind);
+            sum.map_or_else(|| heap.promised_bytes(), |sum| sum.load(Ordering::Relaxed))
+        };
+        lacks_room && held_bytes() > heap.share_until_rejection(max_bytes)
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {
@@ -203,17 +227,24 @@ impl Memory {
         self.sum().fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn add_stream(&mut self, kind: StreamKind) {
+    /// Counts a new stream towards its kind. The caller [adds](Self::add) its `head_bytes` too.
+    pub(crate) fn add_stream(&mut self, kind: StreamKind, head_bytes: usize) {
         self.open_streams[kind as usize] += 1;
+
         if kind == StreamKind::Call {
             self.promised.add(NARROW_BUFFER_BYTES);
+        } else if let Some(sum) = self.sums.of_long_streams(kind) {
+            sum.fetch_add(head_bytes, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn remove_stream(&mut self, kind: StreamKind) {
+    pub(crate) fn remove_stream(&mut self, kind: StreamKind, head_bytes: usize) {
         self.open_streams[kind as usize] -= 1;
+
         if kind == StreamKind::Call {
             self.promised.remove(NARROW_BUFFER_BYTES);
+        } else if let Some(sum) = self.sums.of_long_streams(kind) {
+            sum.fetch_sub(head_bytes, Ordering::Relaxed);
         }
     }
 

@@ -349,7 +349,7 @@ impl Session {
     fn remove(&mut self, id: StreamId) -> Option<Stream> {
         let mut stream = self.streams.remove(&id)?;
         self.memory.remove(stream.head_bytes + stream.response_bytes);
-        self.memory.remove_stream(stream.kind);
+        self.memory.remove_stream(stream.kind, stream.head_bytes);
 
         self.inflow.forget(&stream.upload);
         wake(&mut stream.reader);
@@ -545,7 +545,7 @@ impl Session {
                 };
 
                 self.memory.add(head_bytes);
-                self.memory.add_stream(kind);
+                self.memory.add_stream(kind, head_bytes);
                 self.streams.insert(id, stream);
                 requests.push((id, request));
             }

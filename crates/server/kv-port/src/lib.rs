@@ -14,8 +14,8 @@
 //! loop in batches. Responses return through `mailboxes`. Each limit has its consequence:
 //!
 //! - Connections ([`Bounds::max_connections`]): one more is told "busy" and is closed. So is one
-//!   that would take a [reserved descriptor](Bounds::first_reserved_descriptor). Operators and
-//!   probes get a place in the `reserve` instead.
+//!   that would take a [reserved descriptor](Bounds::first_reserved_descriptor), or that finds the
+//!   heap overrun. Operators and probes get a place in the `reserve` instead.
 //! - Requests in flight on a connection (`Limits::max_in_flight`), and the size of its responses
 //!   that are expected or unread ([`Bounds::max_owed_bytes`]): the thread stops reading the
 //!   connection until there is space, so the client's sends block.

@@ -93,6 +93,8 @@ pub(crate) struct Acceptor {
     to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
     next_thread: usize,
     permits: Arc<Permits>,
+    /// The number of connections at which the heap was overrun, for as long as it is.
+    limit_by_memory: Option<usize>,
 }
 
 impl Acceptor {
@@ -101,7 +103,7 @@ impl Acceptor {
         to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
         permits: Arc<Permits>,
     ) -> Self {
-        Self { listeners, to_threads, next_thread: 0, permits }
+        Self { listeners, to_threads, next_thread: 0, permits, limit_by_memory: None }
     }
 }
 
@@ -486,16 +488,19 @@ impl ClientThread {
         let permits = Arc::clone(&self.acceptor.permits);
         let count = permits.taken();
 
-        // Under either limit, the excess is the number of places that are taken in the reserve.
+        // Under each limit, the excess is the number of places that are taken in the reserve.
         let by_count = count.checked_sub(self.bounds.max_connections);
         let by_descriptor = socket.as_raw_fd() - self.bounds.first_reserved_descriptor;
         let by_descriptor = usize::try_from(by_descriptor).ok().filter(|_| count >= MIN_CLIENTS);
-        let Some(excess) = by_count.max(by_descriptor) else {
+        let by_memory = self.limit_by_memory(count).and_then(|limit| count.checked_sub(limit));
+        let Some(excess) = by_count.max(by_descriptor).max(by_memory) else {
             return Some(permits.take(peer.ip(), None));
         };
 
         let why = if by_count.is_some() {
             format!("{count} are already connected")
+        } else if by_memory.is_some() {
+            format!("the node has no memory for more than {count} connections; add memory")
         } else {
             "the node needs the remaining file descriptors; raise the open file limit".to_owned()
         };
@@ -510,6 +515,16 @@ impl ClientThread {
         let mut permit = permits.take(peer.ip(), Some(reserve::STAY));
         permit.may_watch = excess < self.bounds.reserved_connections / 2;
         Some(permit)
+    }
+
+    /// Returns the limit for connections while the heap is overrun. Like a budget, it keeps an
+    /// eighth of its setting: so few connections are not the cause.
+    fn limit_by_memory(&mut self, count: usize) -> Option<usize> {
+        let is_overrun = self.services.request_memory.heap().is_overrun();
+        let limit = &mut self.acceptor.limit_by_memory;
+
+        *limit = is_overrun.then(|| limit.unwrap_or(count.max(self.bounds.max_connections / 8)));
+        *limit
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {

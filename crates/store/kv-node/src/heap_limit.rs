@@ -10,6 +10,9 @@
 //!
 //! A call that was admitted needs memory for its response later. That [`Promise`] counts as used.
 //!
+//! Each connection may hold a little whatever the budgets say. If thousands of them
+//! [overrun](HeapLimit::is_overrun) the limit with that, the node takes no further ones.
+//!
 //! Only a binary with the allocator [`allocator::Counting`] has this limit.
 
 use std::sync::Arc;
@@ -29,6 +32,9 @@ const REMAINING_PART: usize = 8;
 /// maximum if that is less.
 const SHORT_PART: u64 = 6;
 const MAX_SHORT_BYTES: u64 = 32 << 20;
+
+/// Bursts of calls exceed the limit briefly, and by less than this.
+const OVERRUN_BYTES: u64 = 16 << 20;
 
 /// The memory of a node's binary and stacks.
 const OUTSIDE_BYTES: u64 = 32 << 20;
@@ -116,6 +122,17 @@ impl HeapLimit {
 
     pub fn is_short(&self) -> bool {
         self.left_bytes() < self.short_bytes()
+    }
+
+    /// Returns whether the heap is so far beyond its limit that nothing lasting may be added.
+    pub fn is_overrun(&self) -> bool {
+        let limit_bytes = limit_bytes(self.0.node_bytes.load(Relaxed));
+        allocator::live_bytes().is_some_and(|bytes| bytes > limit_bytes + OVERRUN_BYTES)
+    }
+
+    /// Returns the sum of all [promises](Promise).
+    pub fn promised_bytes(&self) -> usize {
+        usize::try_from(self.0.promised_bytes.load(Relaxed)).unwrap_or(usize::MAX)
     }
 
     /// Returns how much of a budget may be used before calls wait.

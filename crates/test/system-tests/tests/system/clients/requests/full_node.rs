@@ -7,13 +7,19 @@ use etcd_messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, SortTarget,
 };
+use kv_proto::Setting;
 use kv_testkit::etcd::watch::{ask, create, keys};
 use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
-use kv_testkit::{Cluster, grpc};
+use kv_testkit::{Cluster, grpc, http, wait_for};
 
-use super::mixes::{MEGABYTE, fill, fill_index, small_node};
+use super::mixes::{MEGABYTE, fill, fill_index, node_for_crowds, small_node};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+const UNAVAILABLE: u16 = 14;
+const LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 7, ttl: 600 };
 
 /// The values of the sorted list.
 const VALUES: usize = 8;
@@ -44,12 +50,7 @@ fn idle_connections_fail_neither_a_small_burst_nor_a_slow_reader() {
     fill(&cluster, VALUES, MEGABYTE);
 
     let [mut proxy, mut slow_reader] = [(); 2].map(|()| connect(&cluster, 1));
-    let greeted = |_| {
-        let mut client = connect(&cluster, 1);
-        client.call::<RangeResponse>(RANGE, &range("small", "")).unwrap();
-        client
-    };
-    let _idle: Vec<_> = (0..900).map(greeted).collect();
+    let _idle: Vec<_> = (0..900).map(|_| greeted(&cluster)).collect();
 
     forward_a_burst(&mut proxy);
     read_a_sorted_list_slowly(&cluster, &mut slow_reader);
@@ -57,7 +58,6 @@ fn idle_connections_fail_neither_a_small_burst_nor_a_slow_reader() {
 
 #[test]
 fn a_client_whose_watch_is_rejected_keeps_its_lease_and_can_retry() {
-    const UNAVAILABLE: u16 = 14;
     let _turn = crate::memory_turn();
     let cluster = small_node();
     fill_index(&cluster, 72);
@@ -77,12 +77,101 @@ fn a_client_whose_watch_is_rejected_keeps_its_lease_and_can_retry() {
     probe.wait_for_head().unwrap();
     drop(probe);
 
-    let grant = LeaseGrantRequest { id: 7, ttl: 600 };
-    client.call::<()>("/etcdserverpb.Lease/LeaseGrant", &grant).unwrap();
+    client.call::<()>(GRANT, &LEASE).unwrap();
+    leave_renewals_open(client).unwrap();
+}
 
-    let mut renewals = client.open("/etcdserverpb.Lease/LeaseKeepAlive", &[]).unwrap();
-    renewals.send(&LeaseKeepAliveRequest { id: grant.id });
-    assert_eq!(renewals.receive::<LeaseKeepAliveResponse>().unwrap().unwrap().ttl, grant.ttl);
+#[test]
+fn idle_watchers_limit_neither_the_calls_nor_the_renewals_of_a_proxy() {
+    let _turn = crate::memory_turn();
+    let cluster = small_node();
+    fill_index(&cluster, 78);
+
+    let mut proxy = connect(&cluster, 1);
+    proxy.call::<()>(GRANT, &LEASE).unwrap();
+    let watcher = |_| {
+        let mut client = connect(&cluster, 1);
+        (0..2).for_each(|_| leave_watch_open(&mut client).unwrap());
+        client
+    };
+    let _idle: Vec<_> = (0..2100).map(watcher).collect();
+
+    // No call can end before all are open.
+    for mut call in proxy.open_many(PUT, 20).unwrap().into_iter().rev() {
+        call.send(&put("key", "value"));
+        call.finish();
+        call.receive::<PutResponse>().unwrap();
+    }
+
+    for _ in 0..20 {
+        leave_renewals_open(&mut proxy).unwrap();
+    }
+}
+
+#[test]
+fn a_watch_beyond_the_share_of_its_connection_can_be_retried() {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_features();
+    cluster.set(Setting::MaxAnswerMemory, 4 << 20);
+
+    let mut proxies = Vec::new();
+    let rejection = (0..20).find_map(|_| {
+        let proxy = proxies.push_mut(connect(&cluster, 1));
+        (0..500).try_for_each(|_| leave_watch_open(proxy)).err()
+    });
+
+    let rejection = rejection.expect("the streams exceed their budget");
+    assert_eq!(rejection.code, UNAVAILABLE, "{rejection}");
+}
+
+/// Each client holds only what a connection may have whatever the others hold.
+#[test]
+fn modest_clients_are_refused_before_they_exhaust_a_node_full_of_keys() {
+    let _turn = crate::memory_turn();
+    let cluster = node_for_crowds(128);
+    let address = cluster.client_address(1);
+    fill_index(&cluster, 28);
+    connect(&cluster, 1).call::<()>(GRANT, &LEASE).unwrap();
+
+    let open_streams = |client: &mut grpc::Client| {
+        (0..2).try_for_each(|_| leave_watch_open(client).and_then(|()| leave_renewals_open(client)))
+    };
+    let mut clients: Vec<_> = (0..1750).map(|_| greeted(&cluster)).collect();
+    let rejection = clients.iter_mut().find_map(|client| open_streams(client).err());
+    let rejection = rejection.expect("the streams exceed the node's memory");
+    assert!(rejection.message.contains("add memory"), "{rejection}");
+
+    // The heap's limit is 80 MiB.
+    let heap_bytes = http::metrics(&address).value("kv_heap_bytes");
+    assert!(heap_bytes < f64::from(100 << 20), "{heap_bytes}");
+    clients[0].call::<PutResponse>(PUT, &put("other", "value")).unwrap();
+
+    let is_limited = (0..250).any(|_| {
+        _ = open_streams(clients.push_mut(connect(&cluster, 1)));
+        cluster.log(1).contains("the node has no memory for more than")
+    });
+    assert!(is_limited, "{}", cluster.log(1));
+
+    drop(clients);
+    wait_for("memory for a new client", || {
+        open_streams(&mut grpc::Client::connect(&address).ok()?).ok()
+    });
+}
+
+/// Returns a connection that has made a call. The node would close one that stays silent.
+fn greeted(cluster: &Cluster) -> grpc::Client {
+    let mut client = connect(cluster, 1);
+    client.call::<RangeResponse>(RANGE, &range("small", "")).unwrap();
+    client
+}
+
+fn leave_renewals_open(client: &mut grpc::Client) -> Result<(), grpc::Failure> {
+    let mut stream = client.open(KEEP_ALIVE, &[])?;
+    stream.send(&LeaseKeepAliveRequest { id: LEASE.id });
+    assert_eq!(stream.receive::<LeaseKeepAliveResponse>()?.unwrap().ttl, LEASE.ttl);
+
+    std::mem::forget(stream);
+    Ok(())
 }
 
 fn leave_watch_open(client: &mut grpc::Client) -> Result<(), grpc::Failure> {

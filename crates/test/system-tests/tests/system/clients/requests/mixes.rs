@@ -80,10 +80,15 @@ impl Draws {
 }
 
 pub(super) fn small_node() -> Cluster {
-    require(Need::OpenFiles(8192));
+    node_for_crowds(NODE_MIB)
+}
+
+pub(super) fn node_for_crowds(memory_mib: u64) -> Cluster {
+    // A blocking client of gRPC has several descriptors.
+    require(Need::OpenFiles(16_384));
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    capped_node(NODE_MIB)
+    capped_node(memory_mib)
 }
 
 /// Writes the keys, with up to a megabyte in each revision.
