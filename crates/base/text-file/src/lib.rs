@@ -169,7 +169,7 @@ impl Encoding {
         };
 
         let (pairs, rest) = line.as_chunks();
-        let is_whole = rest.is_empty() && !has_appended_ascii(&line);
+        let is_whole = rest.is_empty() && !has_appended_text(&line);
         let units = pairs.iter().copied().map(to_unit);
 
         match char::decode_utf16(units).collect::<Result<String, _>>() {
@@ -182,11 +182,14 @@ impl Encoding {
     }
 }
 
-/// `echo B=2 >> FILE` appends ASCII, which reads as a last line of other characters in UTF-16.
-fn has_appended_ascii(line: &[u8]) -> bool {
+/// `echo B=2 >> FILE` appends UTF-8, which reads as a last line of other characters in UTF-16.
+fn has_appended_text(line: &[u8]) -> bool {
     let is_printable = |byte: &u8| (b' '..=b'~').contains(byte);
     let last_bytes = line.trim_ascii_end().last_chunk::<3>();
-    line.ends_with(b"\n") && last_bytes.is_some_and(|bytes| bytes.iter().all(is_printable))
+    let ends_with_ascii = last_bytes.is_some_and(|bytes| bytes.iter().all(is_printable));
+
+    // In UTF-16, every ASCII character has a zero byte.
+    line.ends_with(b"\n") && (ends_with_ascii || !line.contains(&0))
 }
 
 fn invalid(message: impl Into<String>) -> io::Error {

@@ -61,7 +61,8 @@ fn invalid_utf_16_is_an_error_of_its_line() {
     let cut_off = b"\xfe\xff\0a\0\n\0";
     let with_appended_ascii = b"\xff\xfea\0\n\0B=2\n";
     let appended_by_cmd = b"\xff\xfea\0\n\0B=22\r\n";
-    for file in [half_of_a_pair, cut_off, with_appended_ascii, appended_by_cmd] {
+    let with_umlaut = b"\xff\xfea\0\n\0B=gr\xc3\xbcn\n";
+    for file in [half_of_a_pair, cut_off, with_appended_ascii, appended_by_cmd, with_umlaut] {
         assert_rejected(file, "line 2: the file starts as UTF-16");
     }
     assert_eq!(lines(half_of_a_pair)[2], Ok(b"b".into()));
