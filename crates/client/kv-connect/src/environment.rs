@@ -30,9 +30,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::ConnectArgs;
 use crate::etcdctl::{self, Fingerprints};
-use crate::option::ConnectOption::{
-    self, Cluster, Context, Credentials, Endpoints, Password, PasswordFile, User,
-};
+use crate::option::ConnectOption::{self, Cluster, Context, Credentials, Endpoints, PasswordFile};
+use crate::option::fingerprint;
 
 /// The variable with the [`Record`].
 pub(crate) const RECORD: &str = "KV_INHERITED";
@@ -87,20 +86,6 @@ impl Record {
         let json: Vec<u8> = percent_decode(text.as_encoded_bytes()).collect();
         serde_json::from_slice(&json)
     }
-}
-
-/// Returns a text that changes with the value. A script may unset a password to hide it from a
-/// program, so a password leaves only a checksum that is too short to identify it.
-pub(crate) fn fingerprint(option: ConnectOption, value: &OsStr) -> String {
-    let value = value.to_string_lossy();
-    let (public, secret) = match (option, value.split_once(':')) {
-        (Password, _) => ("", &*value),
-        (User, Some(parts)) => parts,
-        _ => return value.into_owned(),
-    };
-
-    let add = |sum: u16, byte: u8| sum.wrapping_mul(263).wrapping_add(byte.into());
-    format!("{public}:{}", secret.bytes().fold(0, add))
 }
 
 /// Returns a name for a file that does not depend on the working directory.

@@ -10,8 +10,7 @@ use std::path::PathBuf;
 
 use crate::context::Context;
 use crate::endpoints;
-use crate::environment::fingerprint;
-use crate::option::ConnectOption;
+use crate::option::{ConnectOption, fingerprint};
 
 /// The variables that are read, each with the option that it stands for.
 const VARIABLES: [(&str, ConnectOption); 7] = [

@@ -55,12 +55,13 @@ use kv_client::Client;
 
 use crate::args::{ConnectArgs, Fallbacks};
 use crate::context;
-use crate::environment::{RECORD, Record, fingerprint, real_path};
+use crate::environment::{RECORD, Record, real_path};
 use crate::etcdctl::{self, Changes};
 use crate::option::ConnectOption::{
     self, CaCert, Cert, CertKey, Cluster, Context, Credentials, Endpoints, InsecureSkipTlsVerify,
     Password, PasswordFile, User,
 };
+use crate::option::fingerprint;
 use crate::tls::{ENDPOINTS_FILE, TlsArgs};
 
 type Variables = Vec<(OsString, OsString)>;

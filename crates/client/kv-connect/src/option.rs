@@ -1,5 +1,7 @@
 //! [`ConnectOption`]: the options that a command hands down to a nested one.
 
+use std::ffi::OsStr;
+
 /// An option that names a cluster, says whom to trust, or says who the user is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectOption {
@@ -58,4 +60,18 @@ impl ConnectOption {
     pub(crate) fn variable(self) -> String {
         format!("KV_{}", self.name().to_ascii_uppercase().replace('-', "_"))
     }
+}
+
+/// Returns a text that changes with the value. A script may unset a password to hide it from a
+/// program, so a password leaves only a checksum that is too short to identify it.
+pub(crate) fn fingerprint(option: ConnectOption, value: &OsStr) -> String {
+    let value = value.to_string_lossy();
+    let (public, secret) = match (option, value.split_once(':')) {
+        (ConnectOption::Password, _) => ("", &*value),
+        (ConnectOption::User, Some(parts)) => parts,
+        _ => return value.into_owned(),
+    };
+
+    let add = |sum: u16, byte: u8| sum.wrapping_mul(263).wrapping_add(byte.into());
+    format!("{public}:{}", secret.bytes().fold(0, add))
 }

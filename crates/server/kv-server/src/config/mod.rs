@@ -41,10 +41,11 @@ pub(crate) use memory::{MemorySources, node_memory, read_ahead_bytes};
 pub use options::NodeOptions;
 pub(crate) use options::{EtcdOptions, SettingFlags};
 pub use origins::Origins;
-pub(crate) use place::is_anywhere;
 pub(crate) use restore::{MemberStart, RestoreArguments, RestoreOptions, flag_name};
 pub(crate) use root_password::RootPasswordVariable;
 pub use settings::Settings;
-pub(crate) use settings::{MemberSettings, SettingsError, address_to_bind, state_file};
+pub(crate) use settings::{
+    MemberSettings, SettingsError, address_to_bind, is_anywhere, state_file,
+};
 pub(crate) use timing::{Timing, TimingMode};
 pub(crate) use tls::{Automatic, NODE_HOST, TlsSettings, automatic_files};

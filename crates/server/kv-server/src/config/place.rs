@@ -2,17 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use addresses::Address;
 use kv_node::members::{Members, cluster_id_of};
 use raft_core::NodeId;
 use raft_lifecycle::{Intent, Place};
 
-use super::settings::Settings;
-
-/// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.
-pub(crate) fn is_anywhere(address: &Address) -> bool {
-    address.to_socket_addr().is_some_and(|address| address.ip().is_unspecified())
-}
+use super::settings::{Settings, is_anywhere};
 
 impl Settings {
     /// Returns what the flags say about the node's place.

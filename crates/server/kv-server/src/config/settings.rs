@@ -22,7 +22,6 @@ use super::loopback_name::{LoopbackName, Port};
 use super::member_record::MemberRecord;
 use super::memory::MemorySources;
 use super::options::{EtcdOptions, MemberOptions, NodeOptions, SettingFlags};
-use super::place::is_anywhere;
 use super::root_password::RootPasswordVariable;
 use super::safety::safety_options;
 use super::timing::{Timing, TimingError};
@@ -533,6 +532,11 @@ fn resolve(flag: &str, address: &Address) -> Result<SocketAddr, SettingsError> {
         SettingsError(format!("{flag} {address} cannot be resolved ({error}): check the host name"))
     })?;
     Ok(address_to_bind(&found))
+}
+
+/// Returns true for an address such as `0.0.0.0:8080`, which other machines cannot connect to.
+pub(crate) fn is_anywhere(address: &Address) -> bool {
+    address.to_socket_addr().is_some_and(|address| address.ip().is_unspecified())
 }
 
 /// Chooses the address of a listener among those to which its flag has resolved.

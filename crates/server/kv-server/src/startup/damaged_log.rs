@@ -10,9 +10,9 @@ use kv_node::snapshots::{position, read_members};
 use kv_store::{Store, damaged, old_data};
 use log::{error, warn};
 use raft_core::{ClusterConfig, Position};
+use raft_net_tcp::PEERS_FILE;
 use raft_storage::{FileDisk, Log, Options, Recovered, Repaired};
 
-use super::load::has_peers;
 use super::start_error::StartError;
 use crate::config::Settings;
 use crate::new_cluster::recover::corrected_remains;
@@ -82,6 +82,12 @@ pub(super) fn repair(
         );
     }
     Ok(())
+}
+
+/// Returns whether the cluster has had other members, as far as that is known without the state.
+pub(crate) fn has_peers(settings: &Settings) -> bool {
+    // The first member of a cluster that has grown is still alone in its flags.
+    settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
 }
 
 /// Returns the position after which the log is kept beside a damaged state. That includes all

@@ -20,7 +20,6 @@ use log::{debug, info, warn};
 use raft_core::{Boot, Config, Index, NodeId, Raft, Time};
 use raft_driver::lifecycle::{Markers, seed};
 use raft_driver::{Clock, ReservedThread};
-use raft_net_tcp::PEERS_FILE;
 use raft_storage::{FileDisk, Log, LogIdentity, Recovered, Tree};
 
 use super::damaged_log;
@@ -322,12 +321,6 @@ fn open_store(
         opened => opened,
     }?;
     Ok(store)
-}
-
-/// Returns whether the cluster has had other members, as far as that is known without the state.
-pub(crate) fn has_peers(settings: &Settings) -> bool {
-    // The first member of a cluster that has grown is still alone in its flags.
-    settings.members.iter().count() > 1 || settings.data_dir.join(PEERS_FILE).exists()
 }
 
 /// Opens and checks the whole log, and says what was done if it was damaged.

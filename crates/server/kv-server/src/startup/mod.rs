@@ -59,8 +59,9 @@ mod suspension;
 mod takeover;
 mod waiting;
 
+pub(crate) use damaged_log::has_peers;
 pub use early_ports::EarlyPorts;
-pub(crate) use load::{LoadedNode, OpenedLog, has_peers, load, open_log, raft_config};
+pub(crate) use load::{LoadedNode, OpenedLog, load, open_log, raft_config};
 pub(crate) use local_only::LocalOnly;
 pub(crate) use peers::{directory, discovery, follow_records, network_config};
 pub(crate) use protection::PortProtection;
