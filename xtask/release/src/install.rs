@@ -3,7 +3,7 @@
 //!
 //! 1. The command of the README installs the programs from a clone.
 //! 2. The command of the manual installs them from a git address.
-//! 3. Cargo understands the dependency line of every library.
+//! 3. A project compiles with the dependency line of every library.
 //! 4. The server is installed from its package, which has only the files of its own crate.
 //!
 //! The installed programs have to run. The git address is that of a temporary repository with the
@@ -144,8 +144,7 @@ impl Installer {
         Ok(install)
     }
 
-    /// Lets cargo resolve a project with the dependency lines of all libraries. Compiling them is
-    /// not necessary: the server uses all of them.
+    /// Checks a project with the dependency lines of all libraries.
     fn depend_on_libraries(&self, metadata: &Metadata, address: &str) -> Result<(), Failure> {
         let mut manifest = "[package]\nname = \"dependent\"\nedition = \"2024\"\n\n[workspace]\n\n\
                             [dependencies]\n"
@@ -158,7 +157,7 @@ impl Installer {
         make_directory(&project.join("src"))?;
         write(&project.join("src/main.rs"), "fn main() {}\n")?;
         self.write_manifest(&project, &manifest)?;
-        succeed(self.cargo(&["tree", "--depth", "1"]).current_dir(&project))
+        succeed(self.cargo(&["check"]).current_dir(&project))
     }
 
     /// Installs the server from its package. The crates that it expects on crates.io come from
@@ -289,16 +288,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-
-    #[test]
-    fn the_package_of_the_server_is_built_on_every_library() {
-        let metadata = metadata().expect("cargo describes the workspace");
-        let packed = with_dependencies(&metadata, SERVER);
-        assert_eq!(packed[0].name.as_str(), SERVER);
-        for library in libraries().expect("git lists the crates") {
-            assert!(packed.iter().any(|it| it.name.as_str() == library), "{library} is missing");
-        }
-    }
 
     #[test]
     fn every_library_says_how_to_depend_on_it() {

@@ -106,6 +106,13 @@ fn broken_rule(arrow: Arrow<'_>, layers: &Layers<'_>) -> Option<String> {
             "`{from}` depends on `{to}`, which only {RUNTIME_HOMES:?} and tests may"
         ));
     }
+    if to == "raft-node"
+        && layers.get(from).is_some_and(|own| !matches!(LAYERS[*own], "raft" | "test"))
+    {
+        return Some(format!(
+            "`{from}` depends on `{to}`, which is for other projects: use `raft-driver`"
+        ));
+    }
     if from == "raft-core" && !(arrow.is_optional && to == "serde") {
         return Some(format!("`raft-core` depends on `{to}`, and may depend on nothing"));
     }
@@ -151,6 +158,14 @@ mod tests {
         assert!(rule("raft-core", "serde", "").is_some());
         assert_eq!(rule("raft-core", "serde", "optional"), None);
         assert_eq!(rule("raft-core", "proptest", "tests"), None);
+    }
+
+    #[test]
+    fn the_store_is_built_on_the_driver_and_not_on_the_library() {
+        assert!(rule("kv-server", "raft-node", "").is_some());
+        assert!(rule("kv-node", "raft-node", "").is_some());
+        assert_eq!(rule("kv-node", "raft-driver", ""), None);
+        assert_eq!(rule("raft-node-sim", "raft-node", ""), None);
     }
 
     #[test]
