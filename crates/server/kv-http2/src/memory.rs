@@ -13,7 +13,7 @@
 //!
 //! * The heap has [promised](Promise) the stream a narrow buffer, and the service passes on more
 //!   at a time only while the heap has memory to spare.
-//! * A connection beyond its share gets one call and one stream of renewals at a time.
+//! * A connection beyond its share gets one call at a time, and two streams of renewals.
 //! * A client that does not read its excess loses it.
 
 use std::sync::Arc;
@@ -181,8 +181,12 @@ impl Memory {
     /// Returns the limit that another stream of this kind would exceed, if there is one.
     pub(crate) fn exceeded_by(&self, kind: StreamKind, max_bytes: usize) -> Option<Exceeded> {
         // These may release or keep the lock for which the connection's other streams wait.
-        let is_vital = matches!(kind, StreamKind::Call | StreamKind::Renewals)
-            && self.open_streams[kind as usize] == 0;
+        let open = self.open_streams[kind as usize];
+        let is_vital = match kind {
+            StreamKind::Call => open == 0,
+            StreamKind::Renewals => open < OWN_LONG_STREAMS,
+            StreamKind::Wait | StreamKind::Other => false,
+        };
         let is_exceeded =
             !is_vital && self.is_exhausted(max_bytes) || self.is_crowded(kind, max_bytes);
 

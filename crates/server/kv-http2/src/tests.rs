@@ -517,10 +517,10 @@ fn a_connection_full_of_waits_still_gets_one_call_and_its_renewals() {
     assert!(waits.len() < 1500, "the connection is exhausted");
 
     let mut admitted = Vec::new();
-    let heads = [(3001, CALL), (3003, CALL), (3005, RENEWALS), (3007, RENEWALS)];
+    let heads = [(3001, CALL), (3003, CALL), (3005, RENEWALS), (3007, RENEWALS), (3009, RENEWALS)];
     let opened = frames(heads.map(|(id, head)| (HEADERS, END_HEADERS, id, head)));
     session.receive(&opened[PREFACE.len()..], &mut admitted).unwrap();
-    assert_eq!(admitted.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [3001, 3005]);
+    assert_eq!(admitted.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [3001, 3005, 3007]);
 }
 
 #[test]

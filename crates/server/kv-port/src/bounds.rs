@@ -29,6 +29,15 @@ pub struct Bounds {
     pub settings: SettingsInForce,
 }
 
+impl Bounds {
+    /// Returns the limit for connections if the heap is overrun with `count` of them.
+    pub fn limit_without_memory(&self, count: usize) -> usize {
+        // Fewer connections than this are not the cause, so refusing them would gain nothing.
+        let harmless = (self.max_connections / 8).max(256);
+        count.max(harmless).min(self.max_connections)
+    }
+}
+
 impl Default for Bounds {
     fn default() -> Self {
         Self {

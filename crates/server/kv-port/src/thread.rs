@@ -517,13 +517,12 @@ impl ClientThread {
         Some(permit)
     }
 
-    /// Returns the limit for connections while the heap is overrun. Like a budget, it keeps an
-    /// eighth of its setting: so few connections are not the cause.
+    /// Returns the limit for connections while the heap is overrun.
     fn limit_by_memory(&mut self, count: usize) -> Option<usize> {
         let is_overrun = self.services.request_memory.heap().is_overrun();
         let limit = &mut self.acceptor.limit_by_memory;
 
-        *limit = is_overrun.then(|| limit.unwrap_or(count.max(self.bounds.max_connections / 8)));
+        *limit = is_overrun.then(|| limit.unwrap_or(self.bounds.limit_without_memory(count)));
         *limit
     }
 

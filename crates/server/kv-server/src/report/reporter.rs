@@ -123,12 +123,19 @@ impl Reporter {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let request =
             |(operation, histogram)| RequestReport { operation, durations: durations(histogram) };
+
+        let connected = self.clients.permits_taken();
+        let max_connections = if self.request_memory.heap().is_overrun() {
+            self.bounds.limit_without_memory(connected)
+        } else {
+            self.bounds.max_connections
+        };
+
         ClientReport {
             connections: count(&self.clients.connections),
             http_connections: self.http.open() as u64,
-            max_connections: self.bounds.max_connections as u64,
-            accepted_connections: self.clients.permits_taken().min(self.bounds.max_connections)
-                as u64,
+            max_connections: max_connections as u64,
+            accepted_connections: connected.min(max_connections) as u64,
             max_descriptors: self.bounds.first_reserved_descriptor.unsigned_abs().into(),
             max_watches: self.bounds.settings.get(Setting::MaxWatches),
             request_memory_bytes: self.request_memory.used_bytes(),

@@ -86,8 +86,8 @@ impl Resource {
             Self::Disk => "delete keys and compact, free some disk space, or enlarge the disk",
             Self::Descriptors => "raise the node's open file limit, and restart it",
             Self::Connections => {
-                "look for a client that leaks connections, spread the clients over more nodes, or \
-                 raise the node's open file limit and --max-connections"
+                "look for a client that leaks connections, spread the clients over more nodes, \
+                 add memory, or raise the node's open file limit and --max-connections"
             }
             Self::Watches => {
                 "look for a client that leaks watches, or run 'kv-cli config set max-watches N'"

@@ -40,7 +40,7 @@ const CANCELLED: Status = Status::new(Code::Cancelled, "context canceled");
 const NO_MEMORY_FOR_STREAM: Status = Status::new(
     Code::Unavailable,
     "etcdserver: the node has no memory for another stream or lock wait of this connection: use \
-     another node, or add memory",
+     another node, add memory, or raise max-answer-memory",
 );
 
 /// The conditions under which a client wants its call to fail rather than wait.

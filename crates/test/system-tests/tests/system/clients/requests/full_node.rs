@@ -10,7 +10,7 @@ use etcd_messages::{
 use kv_proto::Setting;
 use kv_testkit::etcd::watch::{ask, create, keys};
 use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
-use kv_testkit::{Cluster, grpc, http, wait_for};
+use kv_testkit::{Cluster, grpc, http, wait_for, wait_until};
 
 use super::mixes::{MEGABYTE, fill, fill_index, node_for_crowds, small_node};
 
@@ -144,13 +144,16 @@ fn modest_clients_are_refused_before_they_exhaust_a_node_full_of_keys() {
     // The heap's limit is 80 MiB.
     let heap_bytes = http::metrics(&address).value("kv_heap_bytes");
     assert!(heap_bytes < f64::from(100 << 20), "{heap_bytes}");
-    clients[0].call::<PutResponse>(PUT, &put("other", "value")).unwrap();
 
-    let is_limited = (0..250).any(|_| {
-        _ = open_streams(clients.push_mut(connect(&cluster, 1)));
-        cluster.log(1).contains("the node has no memory for more than")
+    // Connected clients can still write. Their keys keep the heap well beyond the threshold.
+    for number in 0..250 {
+        let request = PutRequest { key: format!("{number:04000}").into(), ..put("", "") };
+        clients[0].call::<PutResponse>(PUT, &request).unwrap();
+    }
+    wait_until("the lowered limit for connections", || {
+        http::metrics(&address).value("kv_client_connections_limit") < 2048.0
+            && cluster.log(1).contains("the node has no memory for more than")
     });
-    assert!(is_limited, "{}", cluster.log(1));
 
     drop(clients);
     wait_for("memory for a new client", || {
