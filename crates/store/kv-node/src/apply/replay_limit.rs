@@ -23,7 +23,7 @@ pub(super) struct ReplayLimit {
 }
 
 impl ReplayLimit {
-    /// Adds applied entries. If the state must be committed, returns their size since the last time.
+    /// Adds applied entries. If the state must be committed, returns the bytes since the last time.
     pub(super) fn add(&mut self, entries: usize, bytes: usize, took: Duration) -> Option<u64> {
         self.entries += entries as u64;
         self.bytes += bytes as u64;
