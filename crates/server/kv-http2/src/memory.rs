@@ -196,16 +196,16 @@ impl Memory {
         })
     }
 
-    /// Returns true if the heap has no room for another stream of this kind.
+    /// Returns true if the node has too little memory for another stream of this kind.
     ///
-    /// Thousands of modest connections can fill the heap together, so further streams leave room
+    /// Thousands of modest connections can fill the heap together, so further streams leave memory
     /// for the first ones of all connections. Each kind may take the shrunk budget before that
     /// applies, so idle watches do not limit the calls or renewals of another client.
     fn is_crowded(&self, kind: StreamKind, max_bytes: usize) -> bool {
         let heap = self.requests.heap();
         let open = self.open_streams[kind as usize];
 
-        let lacks_room = match kind {
+        let lacks_memory = match kind {
             StreamKind::Call => open > 0 && !heap.can_hold(NARROW_BUFFER_BYTES as u64),
             StreamKind::Wait | StreamKind::Renewals if open < OWN_LONG_STREAMS => heap.is_overrun(),
             StreamKind::Wait => heap.may_run_short(),
@@ -218,7 +218,7 @@ impl Memory {
             let sum = self.sums.of_long_streams(kind);
             sum.map_or_else(|| heap.promised_bytes(), |sum| sum.load(Ordering::Relaxed))
         };
-        lacks_room && held_bytes() > heap.share_until_rejection(max_bytes)
+        lacks_memory && held_bytes() > heap.share_until_rejection(max_bytes)
     }
 
     pub(crate) fn add(&mut self, bytes: usize) {
