@@ -1,7 +1,7 @@
 //! [`Connections`]: takes over connections from the thread that accepts them, and takes the
 //! responses of the node. It passes both to the right thread of the gateway.
 
-use std::any::Any;
+use std::fmt::Debug;
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,6 +11,7 @@ use kv_node::memory::ResponseMemory;
 use kv_proto::RpcResponse;
 use kv_proto::auth::CertifiedUser;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
 use wire::transport::Transport;
 use wire_tls::ServerTls;
 
@@ -24,6 +25,12 @@ pub enum HttpVersion {
     Http1,
     /// HTTP/2, without an upgrade from HTTP/1.1.
     Http2,
+}
+
+/// The place of a connection within the node's limit. It is dropped when the connection closes.
+pub trait Permit: Debug + Send + Sync {
+    /// Sets the function that closes the connection, if the node takes the place back.
+    fn on_withdrawal(&self, close: Box<dyn FnOnce() + Send>);
 }
 
 /// Hands connections over to the gateway, from any thread.
@@ -72,13 +79,15 @@ pub(crate) struct Accepted {
     /// When the client is asked to leave. Its calls in progress are completed.
     pub(crate) stay: Option<Duration>,
     pub(crate) counted: Counted,
+    /// Receives a message if the [`Permit`] is withdrawn.
+    pub(crate) withdrawn: Option<oneshot::Receiver<()>>,
 }
 
 /// Counts a connection as open until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Counted {
     open: Arc<AtomicUsize>,
-    _permit: Box<dyn Any + Send + Sync>,
+    _permit: Option<Box<dyn Permit>>,
 }
 
 impl Drop for Counted {
@@ -130,12 +139,12 @@ impl Connections {
     /// Serves a connection, of which `first_bytes` were already read. Closes it if the gateway
     /// stops.
     pub fn accept(&self, stream: TcpStream, version: HttpVersion, first_bytes: Vec<u8>) {
-        self.accept_transport(Arc::new(stream), None, version, first_bytes, None, ());
+        self.accept_transport(Arc::new(stream), None, version, first_bytes, None, None);
     }
 
     /// Like [`accept`](Self::accept), for a connection that may have completed a TLS handshake.
     /// With a `stay`, a client of HTTP/2 is asked to leave after that time, and one of HTTP/1 in
-    /// its first response. `permit` is dropped when the connection closes.
+    /// its first response.
     pub fn accept_transport(
         &self,
         stream: Arc<dyn Transport>,
@@ -143,13 +152,21 @@ impl Connections {
         version: HttpVersion,
         first_bytes: Vec<u8>,
         stay: Option<Duration>,
-        permit: impl Any + Send + Sync,
+        permit: Option<Box<dyn Permit>>,
     ) {
         // A connection stays with its thread, so its requests and responses keep their order.
         let Some(thread) = self.threads.iter().min_by_key(|thread| thread.open()) else { return };
         thread.open.fetch_add(1, Ordering::Relaxed);
-        let counted = Counted { open: Arc::clone(&thread.open), _permit: Box::new(permit) };
-        let accepted = Accepted { stream, certified, version, first_bytes, stay, counted };
+
+        let withdrawn = permit.as_ref().map(|permit| {
+            let (withdraw, withdrawn) = oneshot::channel();
+            permit.on_withdrawal(Box::new(move || _ = withdraw.send(())));
+            withdrawn
+        });
+
+        let counted = Counted { open: Arc::clone(&thread.open), _permit: permit };
+        let accepted =
+            Accepted { stream, certified, version, first_bytes, stay, counted, withdrawn };
         thread.send(Event::Accepted(accepted));
     }
 

@@ -54,7 +54,7 @@ mod upload;
 mod waiting;
 mod watches;
 
-pub use connections::{Connections, HttpVersion, Inboxes, connections};
+pub use connections::{Connections, HttpVersion, Inboxes, Permit, connections};
 pub use dispatch::MAX_THREADS;
 pub use drain::{AfterDrain, DRAIN_TIMEOUT};
 pub use gate::Gate;

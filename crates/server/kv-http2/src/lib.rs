@@ -129,6 +129,7 @@ pub async fn serve(
         throughput: Throughput::new(Instant::now()),
     };
 
+    let streams = OpenStreams(Arc::clone(&connection.session));
     let served = async {
         connection.receive(&input)?;
         drop(input);
@@ -150,10 +151,19 @@ pub async fn serve(
     };
     let result = served.await;
 
-    connection.session.lock().close_streams();
+    drop(streams);
     // The client may have left, or may never read.
     let _ = timeout(CLOSE_TIMEOUT, Box::pin(connection.close())).await;
     result
+}
+
+/// Closes all streams when it is dropped, so that they also end if [`serve`] is cancelled.
+struct OpenStreams(Arc<SharedSession>);
+
+impl Drop for OpenStreams {
+    fn drop(&mut self) {
+        self.0.lock().close_streams();
+    }
 }
 
 /// A session that its connection shares with the tasks of its requests. All of them run on one

@@ -32,9 +32,12 @@ pub struct Bounds {
 impl Bounds {
     /// Returns the limit for connections if the heap is overrun with `count` of them.
     pub fn limit_without_memory(&self, count: usize) -> usize {
-        // Fewer connections than this are not the cause, so refusing them would gain nothing.
-        let harmless = (self.max_connections / 8).max(256);
-        count.max(harmless).min(self.max_connections)
+        count.max(self.min_connections()).min(self.max_connections)
+    }
+
+    /// Returns the number of connections that an overrun heap leaves. So few are not its cause.
+    pub(crate) fn min_connections(&self) -> usize {
+        (self.max_connections / 8).max(256)
     }
 }
 

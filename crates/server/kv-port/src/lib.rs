@@ -45,6 +45,7 @@ mod keepalive;
 mod listener;
 mod mailboxes;
 mod nodes;
+mod overrun;
 mod permits;
 mod renewals;
 mod reserve;

@@ -32,6 +32,7 @@ use crate::connection::{Connection, HELLO_TIMEOUT, Incoming, Reading};
 use crate::handshakes::{self, Handshakes, Opened};
 use crate::mailboxes::{Mailboxes, ReplyQueue};
 use crate::nodes::NodeConnections;
+use crate::overrun::Overrun;
 use crate::permits::{Permit, Permits};
 use crate::renewals::Renewals;
 use crate::unread::Unread;
@@ -93,8 +94,7 @@ pub(crate) struct Acceptor {
     to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
     next_thread: usize,
     permits: Arc<Permits>,
-    /// The number of connections at which the heap was overrun, for as long as it is.
-    limit_by_memory: Option<usize>,
+    overrun: Overrun,
 }
 
 impl Acceptor {
@@ -103,7 +103,7 @@ impl Acceptor {
         to_threads: Vec<crossbeam_channel::Sender<Accepted>>,
         permits: Arc<Permits>,
     ) -> Self {
-        Self { listeners, to_threads, next_thread: 0, permits, limit_by_memory: None }
+        Self { listeners, to_threads, next_thread: 0, permits, overrun: Overrun::default() }
     }
 }
 
@@ -262,6 +262,9 @@ impl ClientThread {
             if self.check_uploads_at.is_some_and(|at| at <= Instant::now()) {
                 self.close_stalled_uploads();
             }
+            if self.acceptor.overrun.check_at.is_some_and(|at| at <= Instant::now()) {
+                self.shed_connections();
+            }
 
             if self.closing.drains.load(Ordering::Acquire) {
                 self.advance_drain();
@@ -391,6 +394,7 @@ impl ClientThread {
             self.unread.check_at.map(until),
             self.check_uploads_at.map(until),
             self.end_waits_at.map(until),
+            self.acceptor.overrun.check_at.map(until),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -492,7 +496,9 @@ impl ClientThread {
         let by_count = count.checked_sub(self.bounds.max_connections);
         let by_descriptor = socket.as_raw_fd() - self.bounds.first_reserved_descriptor;
         let by_descriptor = usize::try_from(by_descriptor).ok().filter(|_| count >= MIN_CLIENTS);
-        let by_memory = self.limit_by_memory(count).and_then(|limit| count.checked_sub(limit));
+        let heap = self.services.request_memory.heap();
+        let memory_limit = self.acceptor.overrun.limit(count, heap, &self.bounds);
+        let by_memory = memory_limit.and_then(|limit| count.checked_sub(limit));
         let Some(excess) = by_count.max(by_descriptor).max(by_memory) else {
             return Some(permits.take(peer.ip(), None));
         };
@@ -517,13 +523,14 @@ impl ClientThread {
         Some(permit)
     }
 
-    /// Returns the limit for connections while the heap is overrun.
-    fn limit_by_memory(&mut self, count: usize) -> Option<usize> {
-        let is_overrun = self.services.request_memory.heap().is_overrun();
-        let limit = &mut self.acceptor.limit_by_memory;
-
-        *limit = is_overrun.then(|| limit.unwrap_or(self.bounds.limit_without_memory(count)));
-        *limit
+    #[cold]
+    fn shed_connections(&mut self) {
+        let Acceptor { overrun, permits, .. } = &mut self.acceptor;
+        let closed = overrun.shed(permits, self.services.request_memory.heap(), &self.bounds);
+        if closed > 0 {
+            let why = "the node has no memory for them; add memory";
+            self.warn(&format_args!("the {closed} newest connections were closed: {why}"));
+        }
     }
 
     fn refuse(&mut self, socket: &TcpStream, peer: SocketAddr, why: &dyn Display) {
@@ -580,6 +587,10 @@ impl ClientThread {
                 target: LOG_TARGET,
                 "client {peer} disconnected before it was accepted: {error}"
             );
+        }
+
+        if let Some(permit) = &opened.permit {
+            permit.attach(&opened.stream);
         }
 
         let counters = Arc::clone(&self.counters);
@@ -657,6 +668,7 @@ impl ClientThread {
         let stay = permit.as_ref().and_then(|permit| permit.stay);
         match connection.hand_over(self.poll.registry()) {
             Ok((stream, first_bytes)) => {
+                let permit = permit.map(|it| Box::new(it) as Box<dyn kv_gateway::Permit>);
                 let http = &self.services.http;
                 http.accept_transport(stream, user, version, first_bytes, stay, permit);
             }

@@ -11,7 +11,7 @@
 //! A call that was admitted needs memory for its response later. That [`Promise`] counts as used.
 //!
 //! Each connection may hold a little whatever the budgets say. If thousands of them
-//! [overrun](HeapLimit::is_overrun) the limit with that, the node takes no further ones.
+//! [overrun](HeapLimit::is_overrun) the limit with that, the node gives up some of them.
 //!
 //! Only a binary with the allocator [`allocator::Counting`] has this limit.
 
@@ -126,8 +126,18 @@ impl HeapLimit {
 
     /// Returns whether the heap is so far beyond its limit that nothing lasting may be added.
     pub fn is_overrun(&self) -> bool {
-        let limit_bytes = limit_bytes(self.0.node_bytes.load(Relaxed));
-        allocator::live_bytes().is_some_and(|bytes| bytes > limit_bytes + OVERRUN_BYTES)
+        self.overrun_bytes() > 0
+    }
+
+    /// Returns by how much the heap is [overrun](Self::is_overrun).
+    pub fn overrun_bytes(&self) -> u64 {
+        let threshold_bytes = limit_bytes(self.0.node_bytes.load(Relaxed)) + OVERRUN_BYTES;
+        let overrun_bytes = allocator::live_bytes().unwrap_or(0).saturating_sub(threshold_bytes);
+        if overrun_bytes > 0 {
+            // The keys cannot use what the threads of closed connections have freed.
+            allocator::return_freed_memory_soon();
+        }
+        overrun_bytes
     }
 
     /// Returns the sum of all [promises](Promise).

@@ -131,7 +131,7 @@ async fn serve<N: Node>(
     let drain = routes.etcd().drain();
     loop {
         match events.recv().await {
-            Some(Event::Accepted(accepted)) => {
+            Some(Event::Accepted(mut accepted)) => {
                 // A client on a Unix socket has no address.
                 let peer = accepted.stream.socket().peer_addr().unwrap_or(NO_ADDRESS);
                 let caller = Caller::Client(peer, Principal::Anonymous);
@@ -142,9 +142,14 @@ async fn serve<N: Node>(
                 let routes = Arc::new(routes.for_connection(caller, &accepted, &memory));
                 memory.set_login(routes.login_without_token());
                 let hold = drain.hold();
+                let withdrawn = accepted.withdrawn.take();
                 tokio::spawn(async move {
-                    if let Err(why) = serve_connection(accepted, routes, memory, head_timeout).await
-                    {
+                    let served = tokio::select! {
+                        biased;
+                        Some(()) = async { withdrawn?.await.ok() } => Ok(()),
+                        served = serve_connection(accepted, routes, memory, head_timeout) => served,
+                    };
+                    if let Err(why) = served {
                         debug!("an HTTP connection was closed: {why}");
                     }
                     drop((hold, allowance));

@@ -12,7 +12,7 @@ use kv_testkit::etcd::watch::{ask, create, keys};
 use kv_testkit::etcd::{PUT, RANGE, connect, put, range};
 use kv_testkit::{Cluster, grpc, http, wait_for, wait_until};
 
-use super::mixes::{MEGABYTE, fill, fill_index, node_for_crowds, small_node};
+use super::mixes::{MEGABYTE, fill, fill_index, node_for_crowds, small_node, write_index};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
@@ -133,9 +133,6 @@ fn modest_clients_are_refused_before_they_exhaust_a_node_full_of_keys() {
     fill_index(&cluster, 28);
     connect(&cluster, 1).call::<()>(GRANT, &LEASE).unwrap();
 
-    let open_streams = |client: &mut grpc::Client| {
-        (0..2).try_for_each(|_| leave_watch_open(client).and_then(|()| leave_renewals_open(client)))
-    };
     let mut clients: Vec<_> = (0..1750).map(|_| greeted(&cluster)).collect();
     let rejection = clients.iter_mut().find_map(|client| open_streams(client).err());
     let rejection = rejection.expect("the streams exceed the node's memory");
@@ -159,6 +156,38 @@ fn modest_clients_are_refused_before_they_exhaust_a_node_full_of_keys() {
     wait_for("memory for a new client", || {
         open_streams(&mut grpc::Client::connect(&address).ok()?).ok()
     });
+}
+
+#[test]
+fn the_newest_connections_yield_to_keys_that_come_later() {
+    let _turn = crate::memory_turn();
+    let cluster = node_for_crowds(128);
+    let mut writer = cluster.client();
+    writer.put(b"first", b"").unwrap();
+    connect(&cluster, 1).call::<()>(GRANT, &LEASE).unwrap();
+
+    let modest = |_| {
+        let mut client = connect(&cluster, 1);
+        open_streams(&mut client).unwrap();
+        client
+    };
+    let mut clients: Vec<_> = (0..2000).map(modest).collect();
+    write_index(&mut writer, 28);
+
+    // The heap's limit is 80 MiB.
+    wait_until("the memory of closed connections", || {
+        http::metrics(&cluster.client_address(1)).value("kv_heap_bytes") < f64::from(101 << 20)
+    });
+    assert!(cluster.log(1).contains("newest connections were closed"));
+
+    let mut is_served =
+        |at: usize| clients[at].call::<RangeResponse>(RANGE, &range("small", "")).is_ok();
+    assert_eq!([0, 1000, 1999].map(&mut is_served), [true, true, false]);
+}
+
+/// Opens the long streams that every connection may have.
+fn open_streams(client: &mut grpc::Client) -> Result<(), grpc::Failure> {
+    (0..2).try_for_each(|_| leave_watch_open(client).and_then(|()| leave_renewals_open(client)))
 }
 
 /// Returns a connection that has made a call. The node would close one that stays silent.

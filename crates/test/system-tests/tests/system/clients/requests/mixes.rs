@@ -111,8 +111,11 @@ pub(super) fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) -> Rc<Dat
 
 /// Fills about this much of the node's memory with keys that no crowd reads.
 pub(super) fn fill_index(cluster: &Cluster, mib: usize) {
+    write_index(&mut cluster.client(), mib);
+}
+
+pub(super) fn write_index(client: &mut kv_client::Client, mib: usize) {
     const KEY_BYTES: usize = 4000;
-    let mut client = cluster.client();
     let name = |number| format!("index/{number:05}{}", "k".repeat(KEY_BYTES - 11));
     let names: Vec<_> = (0..mib * MIB / KEY_BYTES).map(name).collect();
 
