@@ -374,7 +374,7 @@ impl Page<'_> {
         )?;
         let help = "The client connection limit";
         self.gauge(&["kv_client_connections_limit"], help, clients.max_connections)?;
-        let help = "Connections refused at the connection limit";
+        let help = "Connections refused at the connection limit, or closed for lack of memory";
         self.counter(&["kv_client_connections_refused"], help, clients.refused_connections)?;
         let help = "TLS handshakes of clients that failed or timed out";
         self.counter(&["kv_client_handshakes_rejected"], help, clients.rejected_handshakes)?;

@@ -17,7 +17,7 @@ use crate::permits::Permits;
 /// The keys grow by at most a few megabytes in this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The overrun that closes no connection. It keeps closed clients from returning immediately.
+/// The overrun that closes no connection. Refusing new ones often suffices.
 const TOLERATED_BYTES: u64 = 4 << 20;
 
 /// What closing a connection frees, at the high end. If it frees less, the next check closes more.

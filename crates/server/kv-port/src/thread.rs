@@ -528,8 +528,9 @@ impl ClientThread {
         let Acceptor { overrun, permits, .. } = &mut self.acceptor;
         let closed = overrun.shed(permits, self.services.request_memory.heap(), &self.bounds);
         if closed > 0 {
+            self.counters.refused_connections.fetch_add(closed as u64, Ordering::Relaxed);
             let why = "the node has no memory for them; add memory";
-            self.warn(&format_args!("the {closed} newest connections were closed: {why}"));
+            self.warn(&format_args!("the newest connections were closed: {why}"));
         }
     }
 
