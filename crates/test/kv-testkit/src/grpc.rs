@@ -197,6 +197,16 @@ impl Stream<'_> {
         let _ = self.sender.send_data(Bytes::new(), true);
     }
 
+    /// Keeps the stream open for as long as its client lives, without borrowing that. Forgetting
+    /// the stream instead would leak the descriptors of the client's runtime.
+    pub fn leave_open(self) {
+        let Self { runtime, sender, responses, .. } = self;
+        runtime.spawn(async move {
+            let _open = (sender, responses);
+            std::future::pending::<()>().await;
+        });
+    }
+
     /// Waits until the server has begun its response, and reads no message.
     pub fn wait_for_head(&mut self) -> Result<(), Failure> {
         self.runtime.block_on(begin(&mut self.responses))

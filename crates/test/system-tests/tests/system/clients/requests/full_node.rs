@@ -202,7 +202,7 @@ fn leave_renewals_open(client: &mut grpc::Client) -> Result<(), grpc::Failure> {
     stream.send(&LeaseKeepAliveRequest { id: LEASE.id });
     assert_eq!(stream.receive::<LeaseKeepAliveResponse>()?.unwrap().ttl, LEASE.ttl);
 
-    std::mem::forget(stream);
+    stream.leave_open();
     Ok(())
 }
 
@@ -211,8 +211,7 @@ fn leave_watch_open(client: &mut grpc::Client) -> Result<(), grpc::Failure> {
     ask(&mut stream, CreateRequest(keys("key", "")));
     stream.wait_for_head()?;
 
-    // The stream borrows the client, and would be reset if it were dropped.
-    std::mem::forget(stream);
+    stream.leave_open();
     Ok(())
 }
 

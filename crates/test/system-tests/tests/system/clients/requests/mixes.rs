@@ -184,8 +184,7 @@ fn write_beside_a_waiting_lock(cluster: &Cluster, is_over: &AtomicBool) {
     let mut wait = client.open(LOCK, &[]).unwrap();
     wait.send(&waiter);
     wait.finish();
-    // The call borrows the client, and would be reset if it were dropped.
-    std::mem::forget(wait);
+    wait.leave_open();
 
     repeat(is_over, || client.call(PUT, &put("beside", "value")).unwrap());
     wait_for("the place in the queue", || {
