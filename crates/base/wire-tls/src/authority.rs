@@ -34,6 +34,8 @@ pub struct Subject<'a> {
     pub hosts: &'a [String],
     /// Whether it may open connections.
     pub is_client: bool,
+    /// The serial number of the certificate that it renews. The default is a random one.
+    pub serial: Option<u64>,
 }
 
 impl Authority {
@@ -103,7 +105,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
 
         set_validity(&mut params, &validity);
-        let serial = random_serial()?;
+        let serial = subject.serial.map_or_else(random_serial, Ok)?;
         params.serial_number = Some(serial.into());
 
         let key = KeyPair::generate().map_err(failed)?;

@@ -1,7 +1,11 @@
 //! Users, roles and logins. To act as a user, set [`Config::credentials`](crate::Config).
 
-use kv_proto::auth::{AuthCall, AuthCommand, AuthError, AuthReply, Permission, Secret};
-use kv_proto::{AdminReply, ClusterCommand, Rpc, RpcError, RpcReply};
+use std::collections::BTreeMap;
+
+use kv_proto::auth::{
+    AuthCall, AuthCommand, AuthError, AuthReply, LeaseHolder, Permission, Privilege, Secret,
+};
+use kv_proto::{AdminReply, ClusterCommand, LeaseId, Rpc, RpcError, RpcReply};
 
 use crate::answer::Answer;
 use crate::client::Client;
@@ -60,6 +64,16 @@ impl Client {
         self.change_auth(AuthCommand::SetPassword { name: name.into(), hash })
     }
 
+    /// Changes the password of this client's own user, which ends its logins. Any user may.
+    pub fn change_password(&mut self, current: Secret, new: Secret) -> Result<Answer<()>, Error> {
+        let prepare = AuthCall::PreparePassword { current, new };
+        let change = self.ask(prepare, |reply| match auth(reply)? {
+            AuthReply::Password(change) => Some(change),
+            _ => None,
+        })?;
+        self.change_auth(AuthCommand::ChangePassword(change))
+    }
+
     /// Makes any change of users or roles, or enables or disables authentication.
     pub fn change_auth(&mut self, change: AuthCommand) -> Result<Answer<()>, Error> {
         self.change_cluster(&ClusterCommand::Auth(change))
@@ -84,6 +98,44 @@ impl Client {
     pub fn permissions_of(&mut self, role: &str) -> Result<Vec<Permission>, Error> {
         self.ask(AuthCall::Role(role.into()), |reply| match auth(reply)? {
             AuthReply::Permissions(permissions) => Some(permissions),
+            _ => None,
+        })
+    }
+
+    /// Returns the privileges of a role. Its users may ask too.
+    pub fn privileges_of(&mut self, role: &str) -> Result<Vec<Privilege>, Error> {
+        self.ask(AuthCall::Privileges(role.into()), |reply| match auth(reply)? {
+            AuthReply::Privileges(privileges) => Some(privileges),
+            _ => None,
+        })
+    }
+
+    /// Returns the leases that an existing user has granted, each with the name of that user. Any
+    /// other user than root gets its own.
+    pub fn lease_owners(&mut self) -> Result<BTreeMap<LeaseId, String>, Error> {
+        let mut all = BTreeMap::new();
+        let mut after = None;
+        loop {
+            let (owners, next) =
+                self.ask(AuthCall::OwnedLeases { after }, |reply| match auth(reply)? {
+                    AuthReply::OwnedLeases { owners, next } => Some((owners, next)),
+                    _ => None,
+                })?;
+
+            for (owner, leases) in owners {
+                all.extend(leases.into_iter().filter_map(|id| Some((id, owner.clone()?))));
+            }
+            if next.is_none() {
+                return Ok(all);
+            }
+            after = next;
+        }
+    }
+
+    /// Returns the users who hold the most leases. Any other user than root gets only itself.
+    pub fn lease_holders(&mut self) -> Result<Vec<LeaseHolder>, Error> {
+        self.ask(AuthCall::LeaseHolders, |reply| match auth(reply)? {
+            AuthReply::LeaseHolders(holders) => Some(holders),
             _ => None,
         })
     }

@@ -2,8 +2,10 @@
 //!
 //! The *keyring* holds the certificate authorities of a secure cluster, with their private keys.
 
+use std::time::Duration;
+
 use kv_proto::auth::{AuthCall, AuthCommand, AuthReply, Secret};
-use kv_proto::certificates::CertificateList;
+use kv_proto::certificates::{CertificateList, IssuedCertificate};
 use kv_proto::keyring::{
     KeyringCall, KeyringCommand, KeyringReply, KeyringStatus, UserCertificate,
 };
@@ -13,7 +15,8 @@ use crate::answer::Answer;
 use crate::client::Client;
 use crate::error::Error;
 
-/// These calls need the role `root`. Each returns an [`Error`] if its request fails.
+/// Except where noted, these calls need the role `root`. Each returns an [`Error`] if its request
+/// fails.
 #[expect(clippy::missing_errors_doc, reason = "stated once for all")]
 impl Client {
     /// Returns the CAs of the cluster, and the progress of their rotation.
@@ -36,16 +39,44 @@ impl Client {
         Ok(token)
     }
 
-    /// Issues a certificate for a user, which is valid for a year. The cluster records it.
+    /// Issues a certificate for a user, by default for a year. The cluster records it.
     pub fn issue_certificate(&mut self, user: &str) -> Result<UserCertificate, Error> {
-        let call = KeyringCall::Issue(user.into());
+        self.issue(KeyringCall::Issue(user.into()), KeyringCommand::Record)
+    }
+
+    /// As [`issue_certificate`](Self::issue_certificate), with a lifetime from an hour to a year.
+    /// The user's later certificates and renewals get the same.
+    pub fn issue_certificate_for(
+        &mut self,
+        user: &str,
+        lifetime: Duration,
+    ) -> Result<UserCertificate, Error> {
+        let lifetime_seconds = lifetime.as_secs();
+        let call = KeyringCall::IssueFor { user: user.into(), lifetime_seconds };
+        self.issue(call, |certificate| KeyringCommand::RecordFor { certificate, lifetime_seconds })
+    }
+
+    /// Returns a successor of the certificate with which this client connects. Its holder may, if
+    /// the client does not also log in. Revoking either certificate revokes both.
+    pub fn renew_certificate(&mut self) -> Result<UserCertificate, Error> {
+        self.issue(KeyringCall::Renew, |renewal| KeyringCommand::Extend {
+            serial: renewal.id.serial,
+            expires_at: renewal.expires_at,
+        })
+    }
+
+    fn issue(
+        &mut self,
+        call: KeyringCall,
+        to_command: impl FnOnce(IssuedCertificate) -> KeyringCommand,
+    ) -> Result<UserCertificate, Error> {
         let (certificate, record) = self.ask_keyring(call, |reply| match keyring(reply)? {
             KeyringReply::Issued(certificate, record) => Some((certificate, record)),
             _ => None,
         })?;
 
         if let Some(record) = record {
-            self.change_keyring(KeyringCommand::Record(record))?;
+            self.change_keyring(to_command(record))?;
         }
         Ok(certificate)
     }

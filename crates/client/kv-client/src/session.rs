@@ -443,6 +443,9 @@ impl Session {
     ) -> Result<Answer<RpcReply>, Failure> {
         let node = self.transport.connect(&self.shared, self.endpoints.current(), deadline).await?;
         *locked(&self.shared.limits) = node.limits;
+        if call.is_unknown_to(node.protocol_version) {
+            return Err(Failure::Rejected(RpcError::LevelMissing(kv_proto::Feature::Other)));
+        }
 
         // A loopback or load balancer address may lead to another node than the leader.
         if let Route::Redirected { leader, .. } = *route

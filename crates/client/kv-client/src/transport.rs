@@ -39,11 +39,12 @@ pub(crate) enum Transport {
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) limits: Limits,
+    pub(crate) protocol_version: u16,
 }
 
 impl From<&Welcome> for Node {
     fn from(welcome: &Welcome) -> Self {
-        Self { id: welcome.node_id, limits: welcome.limits }
+        Self { id: welcome.node_id, limits: welcome.limits, protocol_version: welcome.version }
     }
 }
 

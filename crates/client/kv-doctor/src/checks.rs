@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kv_client::ClusterStatus;
 use kv_client::kv_proto::Setting;
+use kv_client::kv_proto::auth::LeaseHolder;
 use kv_client::kv_proto::limits::{HIGHEST_REQUEST_BYTES, HIGHEST_TXN_OPS};
 use kv_report::{ForeignNode, PortKind, Report, setting_text};
 
@@ -39,7 +40,24 @@ pub fn diagnose(seen: &Observation) -> Vec<Finding> {
     let mut findings = Verdict::of(seen).findings;
     findings.extend(limit_rows(seen).iter().filter_map(LimitRow::finding));
     findings.extend(examine(&seen.cluster, &seen.details));
+    findings.extend(seen.lease_holders.iter().filter_map(examine_lease_holder));
     findings
+}
+
+/// Names a user who has four fifths of the leases that it could get, and is no small one.
+fn examine_lease_holder(LeaseHolder { user, leases, limit }: &LeaseHolder) -> Option<Finding> {
+    // If the leases have run out, everybody is at its limit.
+    const SMALL_LEASES: u64 = 10;
+    if *leases < SMALL_LEASES.max(limit - limit / 5) {
+        return None;
+    }
+
+    let who = user.as_ref().map_or("a deleted user".into(), |it| format!("the user {it:?}"));
+    Some(Finding::new(
+        None,
+        format!("{who} has {leases} leases, and can have {limit}"),
+        "if it leaks them, fix its client, and run 'kv-cli lease revoke --all-of USER'",
+    ))
 }
 
 fn examine(cluster: &ClusterStatus, details: &[Details]) -> Vec<Finding> {

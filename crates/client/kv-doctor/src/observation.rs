@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_client::ClusterStatus;
+use kv_client::kv_proto::auth::LeaseHolder;
 use kv_client::kv_proto::{DiskState, NodeStatus, Role};
 use kv_report::{Report, StandbyProgress};
 
@@ -25,6 +26,8 @@ pub struct Observation {
     pub learners: Vec<u64>,
     /// The standby according to the cluster itself. It counts only if no node has sent a report.
     pub standby: Option<StandbyProgress>,
+    /// The users who hold the most leases, as far as the caller may see them.
+    pub lease_holders: Vec<LeaseHolder>,
     /// A linearizable read has succeeded. The caller tries one if [`needs_read`](Self::needs_read).
     pub has_read: bool,
     /// The commit index has advanced since an earlier observation.
@@ -47,6 +50,7 @@ impl Observation {
             cut_off: Vec::new(),
             learners: Vec::new(),
             standby: None,
+            lease_holders: Vec::new(),
             has_read: false,
             has_committed: false,
         }

@@ -7,8 +7,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use kv_proto::audit::{AuditFilter, AuditQuery, AuditRecord};
+use kv_proto::auth::Privilege;
 use kv_proto::auth::{AuthCall, AuthReply};
 use kv_proto::{AdminCall, AdminReply, Member, Revision, Rpc, RpcReply};
+use kv_store::Need;
 use serde::Serialize;
 
 use crate::failure::{Failure, Result};
@@ -50,7 +52,7 @@ pub(crate) fn of(node: &impl Node, revisions: &[Revision]) -> HashMap<Revision, 
         own.and_then(|own| node.with_member(own, |peer| Ok(audited(peer, revisions))).ok());
     let mut authors = audited.unwrap_or_default();
 
-    if node.require_root().is_err() {
+    if node.require(Need::Privilege(Privilege::Audit)).is_err() {
         for author in authors.values_mut() {
             author.address = None;
         }

@@ -98,7 +98,7 @@ pub(crate) fn slow_requests(node: &impl Node) -> Result {
 
 fn documents(node: &impl Node, topic: impl Fn(u64) -> ReportTopic + Sync) -> Result {
     // These reports name keys and users.
-    node.require_root()?;
+    node.require(kv_store::Need::Root)?;
 
     let members = node.status()?.1.members;
     let reports = ask_all(node, &members, |member, peer| report(peer, topic(member.id)));
@@ -127,6 +127,9 @@ pub(crate) fn trends(node: &impl Node) -> Result {
 pub(crate) fn doctor(node: &impl Node) -> Result {
     let mut seen = observe(node)?;
     add_settings(node, &mut seen);
+    let principal = node.principal();
+    seen.lease_holders =
+        node.inspect(move |store| store.lease_holders(principal)).unwrap_or_default();
 
     let findings = [diagnose(&seen), warnings(&seen)];
     let rows: Value = findings.iter().flatten().map(finding).collect();

@@ -42,7 +42,7 @@ impl std::fmt::Debug for DemoControl {
 
 pub(crate) fn control(node: &impl Node, Control { command }: &Control) -> Result {
     let demo = node.demo().ok_or(Failure::Unknown)?;
-    node.require_root()?;
+    node.require(kv_store::Need::Root)?;
 
     let response =
         demo.send(command).map_err(|why| Failure::Invalid(format!("the demo has ended: {why}")))?;

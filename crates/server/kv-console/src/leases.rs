@@ -47,6 +47,7 @@ pub(crate) fn page(node: &impl Node, after: &Lease) -> Result {
             let mut keys = browser.keys_of(lease.id).map(|it| base64(it.key));
             json!({
                 "id": lease.id.to_string(),
+                "owner": browser.owner_of(lease.id),
                 "ttlMillis": lease.ttl_millis,
                 "remainingMillis": lease.remaining_millis,
                 "keys": keys.by_ref().take(SHOWN_KEYS).collect::<Vec<_>>(),

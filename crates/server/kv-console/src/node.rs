@@ -129,9 +129,9 @@ pub(crate) trait Requests: Node {
         self.inspect(move |store| look(store.browse(principal)?))?
     }
 
-    fn require_root(&self) -> Result<()> {
+    fn require(&self, need: Need<'static>) -> Result<()> {
         let principal = self.principal();
-        Ok(self.inspect(move |store| store.authorize(principal, Need::Root))??)
+        Ok(self.inspect(move |store| store.authorize(principal, need))??)
     }
 
     fn status(&self) -> Result<(Header, StatusReply)> {

@@ -36,7 +36,9 @@ pub(crate) fn users(node: &impl Node) -> Result {
         let roles = roles.map(|name| {
             let permissions = auth.permissions_of(&name).unwrap_or_default();
             let permissions: Value = permissions.iter().map(describe).collect();
-            json!({ "name": name, "permissions": permissions })
+            let privileges = auth.privileges_of(&name).unwrap_or_default();
+            let privileges: Value = privileges.iter().map(|it| it.name()).collect();
+            json!({ "name": name, "permissions": permissions, "privileges": privileges })
         });
         let roles: Value = roles.collect();
 

@@ -119,8 +119,8 @@ const quotas = subject("Quotas", quotaList, 5, (report) => [
 ]);
 
 /**
- * @type {Resource<{ hasMore: boolean, leases: { id: string, ttlMillis: number,
- *   remainingMillis: number, keys: string[], hasMore: boolean }[] }>}
+ * @type {Resource<{ hasMore: boolean, leases: { id: string, owner: string | null,
+ *   ttlMillis: number, remainingMillis: number, keys: string[], hasMore: boolean }[] }>}
  */
 const leaseList = new Resource("leases");
 /** @type {Pager<string>} */
@@ -159,7 +159,7 @@ const leases = subject(
     page.leases.length === 0
       ? empty("There are no leases.")
       : table(
-          ["Lease", "TTL", "Expires within", "Keys", ""],
+          ["Lease", "TTL", "Expires within", "Keys", "Owner", ""],
           page.leases.map((it) => ({
             id: it.id,
             cells: [
@@ -167,6 +167,7 @@ const leases = subject(
               exactSeconds(it.ttlMillis),
               exactSeconds(it.remainingMillis),
               [it.keys.map((key) => h("div", {}, keyLink(atob(key)))), it.hasMore && "and more"],
+              visible(it.owner ?? ""),
               button("Revoke", () => revoke(it.id, it.keys)),
             ],
           })),
@@ -249,7 +250,7 @@ const settings = subject("Settings", settingList, 5, (report) => [
 /**
  * @typedef {{ right: string, kind: string, key: string, end: string }} Permission
  * @type {Resource<{ isEnabled: boolean, users: { name: string, roles: string[] }[],
- *   roles: { name: string, permissions: Permission[] }[] }>}
+ *   roles: { name: string, permissions: Permission[], privileges: string[] }[] }>}
  */
 const userList = new Resource("users");
 
@@ -282,9 +283,14 @@ const users = subject("Users and roles", userList, 5, (report) => [
   report.roles.length > 0 &&
     table(
       ["Role", "Permissions"],
-      report.roles.map(({ name, permissions }) => ({
+      report.roles.map(({ name, permissions, privileges }) => ({
         id: name,
-        cells: [visible(name), name === "root" ? "everything" : permissions.map(renderPermission)],
+        cells: [
+          visible(name),
+          name === "root"
+            ? "everything"
+            : [permissions.map(renderPermission), privileges.map((it) => h("div", {}, badge(it)))],
+        ],
       })),
     ),
   note(

@@ -1,6 +1,7 @@
 //! [`StateMachine`]: the store of a node, with what must follow each of its entries.
 
 use kv_proto::admin::ReportTopic;
+use kv_proto::auth::Privilege;
 use kv_proto::standby::Notes;
 use kv_proto::{
     AdminCall, Difference, DigestsReply, Header, LeaseCommand, Limits, LogCommand, Principal,
@@ -192,9 +193,8 @@ impl StateMachine {
                 )
                 | AdminCall::Timeline,
             ) => Need::AnyUser,
-            Q::Backup(_)
-            | Q::Log(_)
-            | Q::Digests(_)
+            Q::Backup(_) | Q::Log(_) => Need::Privilege(Privilege::Backup),
+            Q::Digests(_)
             | Q::Denied(Denied::Root)
             | Q::Admin(AdminCall::SyncTime { .. } | AdminCall::Report(_)) => Need::Root,
             // The first two report what has happened already. Metrics name no keys or users.

@@ -30,8 +30,8 @@ impl AuditQuery {
 /// Selects records. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditFilter {
-    /// The records that meet all given conditions, and their gaps. Requires the role `root`. The
-    /// node responds from its local state, so also without a leader.
+    /// The records that meet all given conditions, and their gaps. Requires the privilege `audit`.
+    /// The node responds from its local state, so also without a leader.
     Records {
         /// A key and a range end, which combine as [`Span::parse`](crate::Span::parse) explains.
         keys: Option<(Vec<u8>, Vec<u8>)>,
@@ -48,7 +48,7 @@ pub enum AuditFilter {
         since: Revision,
     },
     /// One record of each of these revisions, which are in ascending order. As for `Records`, it
-    /// requires the role `root` and no leader.
+    /// requires the privilege `audit` and no leader.
     Revisions(Vec<Revision>),
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::audit::{AuditPage, AuditQuery};
 use crate::caller::Principal;
 use crate::certificates::CertificateId;
+use crate::ids::LeaseId;
 use crate::keyring::{KeyringCall, KeyringCommand, KeyringReply};
 use crate::span::{TO_THE_END, prefix_end};
 
@@ -80,6 +81,29 @@ impl Permission {
     }
 }
 
+/// An operation that otherwise needs the role `root`. The order of the variants is the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Privilege {
+    /// Take backups, and archive the Raft log. Both have all keys, and the hashes of passwords.
+    Backup,
+    /// Read the audit log, which names keys, users and addresses.
+    Audit,
+}
+
+impl Privilege {
+    /// All privileges, in the order of their format.
+    pub const ALL: [Self; 2] = [Self::Backup, Self::Audit];
+
+    /// Returns the name under which tools show and accept it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Backup => "backup",
+            Self::Audit => "audit",
+        }
+    }
+}
+
 /// A change of users or roles. The order of the variants and fields is the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
@@ -112,6 +136,25 @@ pub enum AuthCommand {
     ResetRoot { hash: Secret },
     /// Changes the certificate authorities or the join tokens.
     Keyring(KeyringCommand),
+    /// Gives a privilege to a role.
+    GrantPrivilege { role: String, privilege: Privilege },
+    /// Takes a privilege from a role.
+    RevokePrivilege { role: String, privilege: Privilege },
+    /// Changes the sender's own password. [`AuthCall::PreparePassword`] returns this command.
+    ChangePassword(PasswordChange),
+}
+
+/// A new password for a user who has given its current one. The order of the fields is the format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PasswordChange {
+    /// The name of the user.
+    pub name: String,
+    /// The generation of the password that was given. A later password is not replaced.
+    pub generation: u32,
+    /// The bcrypt hash of the new password.
+    pub hash: Secret,
+    /// Shows that a node has checked the current password, for exactly this change.
+    pub signature: Vec<u8>,
 }
 
 impl AuthCommand {
@@ -129,6 +172,7 @@ impl AuthCommand {
             }
             Self::AddUser { hash: Some(hash), .. }
             | Self::SetPassword { hash, .. }
+            | Self::ChangePassword(PasswordChange { hash, .. })
             | Self::ResetRoot { hash } => check_hash(hash.expose()),
             Self::GrantPermission { permission: Permission { key, range_end, .. }, .. } => {
                 let has_keys = matches!(&**range_end, b"" | TO_THE_END) || key < range_end;
@@ -173,6 +217,33 @@ pub enum AuthCall {
     Audit(AuditQuery),
     /// Asks about the certificate authorities, or has them sign.
     Keyring(KeyringCall),
+    /// Lists the privileges of a role.
+    Privileges(String),
+    /// Checks the sender's password, and returns the change that replaces it.
+    PreparePassword {
+        /// The current password.
+        current: Secret,
+        /// The new one.
+        new: Secret,
+    },
+    /// Lists leases by their owners, in pages. Without the role `root`, only the sender's own.
+    OwnedLeases {
+        /// [`next`](AuthReply::OwnedLeases) of the previous page.
+        after: Option<LeaseId>,
+    },
+    /// Lists the users who hold the most leases. Without the role `root`, only the sender.
+    LeaseHolders,
+}
+
+/// A user and the number of its leases. The order of the fields is the wire format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseHolder {
+    /// The name, or `None` if the user was deleted.
+    pub user: Option<String>,
+    /// The number of its leases.
+    pub leases: u64,
+    /// The number that it could have now, if the others took no more.
+    pub limit: u64,
 }
 
 /// What a client logs in with. The order of the variants and fields is the wire format.
@@ -245,6 +316,19 @@ pub enum AuthReply {
     Audit(AuditPage),
     /// The reply of the certificate authorities.
     Keyring(KeyringReply),
+    /// The privileges of a role.
+    Privileges(Vec<Privilege>),
+    /// What [`AuthCommand::ChangePassword`] takes.
+    Password(PasswordChange),
+    /// A page of leases. Those that were granted without authentication have no owner.
+    OwnedLeases {
+        /// Each owner with its leases. A deleted user has no name.
+        owners: Vec<(Option<String>, Vec<LeaseId>)>,
+        /// Where the next page begins, if there is one.
+        next: Option<LeaseId>,
+    },
+    /// The users who hold the most leases, in descending order.
+    LeaseHolders(Vec<LeaseHolder>),
 }
 
 /// Defines [`AuthError`] with its messages, and the list of all its values.
@@ -287,6 +371,7 @@ errors! {
     InvalidJoinToken => "the join token is unknown, has expired or was used: create a new one",
     Unconfirmed => "some members have not confirmed the last step: see 'kv-cli cert status'",
     TooManyRevoked => "the authority has revoked 4096 certificates: rotate it",
+    PrivilegeNotGranted => "the role does not have this privilege",
 }
 
 #[cfg(test)]

@@ -127,6 +127,11 @@ impl Principal {
         if let Self::User { id, .. } | Self::Proven { id, .. } = self { Some(id) } else { None }
     }
 
+    /// Returns the certificate that proves the user, if the cluster has issued it.
+    pub fn certificate(self) -> Option<CertificateId> {
+        if let Some(Proof::Certificate(id)) = self.proof() { Some(id) } else { None }
+    }
+
     /// Returns the proof on which the rights of a user depend, if there is one.
     pub fn proof(self) -> Option<Proof> {
         if let Self::Proven { proof, .. } = self { Some(proof) } else { None }

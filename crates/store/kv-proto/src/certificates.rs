@@ -2,6 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+/// How long a user's certificate is valid unless root chooses less: a year, in seconds.
+pub const MAX_LIFETIME_SECONDS: u64 = 365 * 86_400;
+
+/// The shortest lifetime that root can choose: an hour, in seconds.
+pub const MIN_LIFETIME_SECONDS: u64 = 3600;
+
 /// How long before its expiry a user's certificate is due for renewal: 30 days, in seconds.
 pub const RENEWAL_WARNING_SECONDS: u64 = 30 * 86_400;
 

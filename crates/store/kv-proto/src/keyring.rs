@@ -136,6 +136,10 @@ pub enum KeyringCommand {
     Record(IssuedCertificate),
     /// Revokes all certificates that a user has so far, recorded or not.
     RevokeUser { name: String },
+    /// As `Record`, with a lifetime that all later certificates of the user get too.
+    RecordFor { certificate: IssuedCertificate, lifetime_seconds: u64 },
+    /// Records the expiry of a [renewal](KeyringCall::Renew). Its holder may.
+    Extend { serial: u64, expires_at: u64 },
 }
 
 impl KeyringCommand {
@@ -149,6 +153,8 @@ impl KeyringCommand {
                 | Self::FinishRotation
                 | Self::Record(_)
                 | Self::RevokeUser { .. }
+                | Self::RecordFor { .. }
+                | Self::Extend { .. }
         )
     }
 }
@@ -321,6 +327,17 @@ pub enum KeyringCall {
     Issue(String),
     /// Lists the recorded certificates.
     List,
+    /// As `Issue`, with a new lifetime. The client then [records](KeyringCommand::RecordFor) it.
+    IssueFor {
+        /// The name of the user.
+        user: String,
+        /// How long the certificate is valid.
+        lifetime_seconds: u64,
+    },
+    /// Issues a successor of the certificate of this connection, with a new key. It has the same
+    /// serial number, so that one revocation covers both. The client then
+    /// [extends](KeyringCommand::Extend) the record.
+    Renew,
 }
 
 /// The reply to a [`KeyringCall`]. The order of the variants and fields is the wire format.

@@ -7,7 +7,7 @@
 /// The newest feature level that this release supports.
 ///
 /// `docs/internals/formats/commands.md` lists what each level introduces.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// The floor of a running cluster. A node refuses peers that lack this level, so a leader can raise
 /// its cluster to it without asking them. An upgrade alone never goes beyond it.
@@ -82,3 +82,9 @@ pub const STANDBY_LEVEL: u32 = 8;
 
 /// [Quotas by prefix](crate::quota).
 pub const QUOTA_LEVEL: u32 = 9;
+
+// Level 10
+
+/// Roles have [privileges](crate::auth::Privilege). Users can change their own password, and renew
+/// their certificates.
+pub const PRIVILEGE_LEVEL: u32 = 10;

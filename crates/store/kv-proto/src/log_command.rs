@@ -30,8 +30,8 @@ use crate::error::RpcError;
 use crate::ids::Revision;
 use crate::keyring::KeyringCommand;
 use crate::levels::{
-    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PROOF_LEVEL, QUOTA_LEVEL,
-    SETTINGS_LEVEL, STANDBY_LEVEL, WRITE_ID_LEVEL,
+    AUTH_LEVEL, ENVELOPE_LEVEL, FREEZE_LEVEL, LEASE_LEVEL, MEMORY_LEVEL, PRIVILEGE_LEVEL,
+    PROOF_LEVEL, QUOTA_LEVEL, SETTINGS_LEVEL, STANDBY_LEVEL, WRITE_ID_LEVEL,
 };
 pub use crate::levels::{FEATURE_LEVEL, TIMELINE_LEVEL};
 use crate::members::MemberCommand;
@@ -194,6 +194,18 @@ impl<'a> LogCommand<'a> {
         // The envelope of an origin may wrap a command of a higher level.
         let (_, inner) = Principal::split(bytes);
         outer_level.max(envelope_level(inner))
+    }
+
+    /// Returns true if any user may send the command. It must not raise the feature level, which
+    /// rules out a rollback.
+    pub fn is_self_service(bytes: &[u8]) -> bool {
+        matches!(
+            LogCommand::decode(bytes),
+            Ok(LogCommand::Cluster(ClusterCommand::Auth(
+                AuthCommand::ChangePassword(_)
+                    | AuthCommand::Keyring(KeyringCommand::Extend { .. })
+            )))
+        )
     }
 
     /// Unwraps a put, delete or compaction from its envelopes. Other commands keep their own.
@@ -468,14 +480,20 @@ fn auth_level(command: &AuthCommand) -> u32 {
             | KeyringCommand::Found { .. }
             | KeyringCommand::Provide { .. } => AUTH_LEVEL,
             KeyringCommand::Record(_) | KeyringCommand::RevokeUser { .. } => PROOF_LEVEL,
+            KeyringCommand::RecordFor { .. } | KeyringCommand::Extend { .. } => PRIVILEGE_LEVEL,
         },
+        AuthCommand::GrantPrivilege { .. }
+        | AuthCommand::RevokePrivilege { .. }
+        | AuthCommand::ChangePassword(_) => PRIVILEGE_LEVEL,
     }
 }
 
 fn standby_level(step: &Step) -> u32 {
     match step {
+        Step::Users { commands, .. } => {
+            commands.iter().map(auth_level).fold(STANDBY_LEVEL, u32::max)
+        }
         Step::Attach(_)
-        | Step::Users { .. }
         | Step::Stage { .. }
         | Step::Copy { .. }
         | Step::Follow { .. }

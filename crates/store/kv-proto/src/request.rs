@@ -7,7 +7,10 @@ use wire::frame::{HEADER_BYTES, write_frame};
 use crate::admin::AdminCall;
 use crate::auth::AuthCall;
 use crate::error::RpcError;
+use crate::keyring::KeyringCall;
 use crate::lease::LeaseQuery;
+use crate::levels::PRIVILEGE_LEVEL;
+use crate::log_command::LogCommand;
 use crate::log_feed::{ArchiveProblem, LogCall};
 use crate::range::{Consistency, Range, RangeOptions};
 use crate::transaction::{Filters, Query};
@@ -162,6 +165,26 @@ enum ExtendedKind {
 }
 
 impl Rpc<'_> {
+    /// Returns true if this is a call about users that a node of this protocol version would take
+    /// for malformed.
+    pub fn is_unknown_to(&self, version: u16) -> bool {
+        const PRIVILEGE_VERSION: u16 = 11;
+
+        version < PRIVILEGE_VERSION
+            && match self {
+                Self::Write(bytes) => LogCommand::feature_level(bytes) >= PRIVILEGE_LEVEL,
+                Self::Auth(call) => matches!(
+                    **call,
+                    AuthCall::Privileges(_)
+                        | AuthCall::PreparePassword { .. }
+                        | AuthCall::OwnedLeases { .. }
+                        | AuthCall::LeaseHolders
+                        | AuthCall::Keyring(KeyringCall::IssueFor { .. } | KeyringCall::Renew)
+                ),
+                _ => false,
+            }
+    }
+
     /// Returns the body of a request for this operation, to [`Forward`] it.
     ///
     /// # Errors

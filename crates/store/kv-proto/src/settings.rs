@@ -312,6 +312,14 @@ impl FromIterator<(Setting, u64)> for ClusterSettings {
 pub struct SettingsChange(BTreeMap<u8, Option<u64>>);
 
 impl SettingsChange {
+    /// The `backup-max-age` that an archiver sets if the cluster has none, in milliseconds.
+    pub const BACKUP_MAX_AGE_MILLIS: u64 = 600_000;
+
+    /// Returns the change with which an archiver tells its cluster to expect a backup.
+    pub fn expecting_backup() -> Self {
+        [(Setting::BackupMaxAge, Some(Self::BACKUP_MAX_AGE_MILLIS))].into_iter().collect()
+    }
+
     /// [Checks](Setting::check) the new value of every setting that this release knows.
     ///
     /// # Errors

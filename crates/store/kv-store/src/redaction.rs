@@ -57,12 +57,17 @@ pub fn redact(command: &[u8]) -> Result<Option<Vec<u8>>, RpcError> {
         | AuthCommand::DeleteRole { .. }
         | AuthCommand::GrantPermission { .. }
         | AuthCommand::RevokePermission { .. }
+        | AuthCommand::GrantPrivilege { .. }
+        | AuthCommand::RevokePrivilege { .. }
+        | AuthCommand::ChangePassword(_)
         | AuthCommand::Keyring(
             KeyringCommand::AddJoinToken(_)
             | KeyringCommand::UseJoinToken { .. }
             | KeyringCommand::Revoke { .. }
             | KeyringCommand::RevokeUser { .. }
             | KeyringCommand::Record(_)
+            | KeyringCommand::RecordFor { .. }
+            | KeyringCommand::Extend { .. }
             | KeyringCommand::Rotate
             | KeyringCommand::FinishRotation
             | KeyringCommand::Publish { .. }

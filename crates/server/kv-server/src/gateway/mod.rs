@@ -86,7 +86,7 @@ impl Node for GatewayEntrance {
     }
 
     fn admit_action(&self, caller: Caller, action: Action) -> Result<(), RpcError> {
-        if action == Action::Administer && !self.shared.has_complete_state.load(Ordering::Acquire) {
+        if action != Action::Observe && !self.shared.has_complete_state.load(Ordering::Acquire) {
             return Err(RpcError::NoLeader);
         }
 

@@ -1,5 +1,6 @@
 //! Responds to an operator's authorized requests for join tokens and certificates.
 
+use kv_node::apply::CertificateTerms;
 use kv_proto::RpcError;
 use kv_proto::auth::{AuthError, Secret};
 use kv_proto::certificates::IssuedCertificate;
@@ -24,11 +25,12 @@ pub(crate) fn join_token(auth: &Auth) -> Result<(Secret, TokenHash), RpcError> {
 pub(crate) fn issue_certificate(
     auth: &Auth,
     user: &str,
+    terms: CertificateTerms,
 ) -> Result<(UserCertificate, IssuedCertificate), RpcError> {
     auth.keyring().signer_of_users().ok_or(AuthError::NoAuthority)?;
     let holder = Holder::of(auth, user).ok_or(AuthError::UserNotFound)?;
 
-    let issued = issue::for_user(auth.keyring(), user, holder, issue::now())
+    let issued = issue::for_user(auth.keyring(), user, holder, terms, issue::now())
         .map_err(|why| RpcError::invalid(why.to_string()))?;
     Ok(issued.ok_or(AuthError::NoAuthority)?)
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kv_data_dir::names::{CREDENTIALS, TLS};
+use kv_node::apply::CertificateTerms;
 use kv_proto::auth::ROOT;
 use kv_proto::keyring::Authority;
 
@@ -98,7 +99,8 @@ fn contents(
     }
 
     if let Some(holder) = facts.root
-        && let Some((root, _)) = issue::for_user(&saved.keyring, ROOT, holder, now)?
+        && let Some((root, _)) =
+            issue::for_user(&saved.keyring, ROOT, holder, CertificateTerms::default(), now)?
     {
         let endpoints: Vec<_> = facts.endpoints.iter().map(|it| format!("https://{it}")).collect();
         files.extend([

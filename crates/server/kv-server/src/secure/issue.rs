@@ -5,6 +5,7 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
+use kv_node::apply::CertificateTerms;
 use kv_proto::auth::Secret;
 use kv_proto::certificates::{CertificateId, IssuedCertificate};
 use kv_proto::keyring::{Authority, Keyring, UserCertificate};
@@ -19,7 +20,6 @@ pub(super) const DAY: u64 = 86_400;
 const BACKDATED_SECONDS: u64 = 3600;
 
 const AUTHORITY_SECONDS: u64 = 3650 * DAY;
-const USER_SECONDS: u64 = 365 * DAY;
 const NODE_SECONDS: u64 = 90 * DAY;
 
 /// The age at which a node replaces its certificates.
@@ -125,6 +125,7 @@ pub(super) fn for_user(
     keyring: &Keyring,
     name: &str,
     holder: Holder,
+    terms: CertificateTerms,
     now_unix_seconds: u64,
 ) -> Result<Option<(UserCertificate, IssuedCertificate)>, Error> {
     let Some(signer) = keyring.signer_of_users() else { return Ok(None) };
@@ -134,12 +135,12 @@ pub(super) fn for_user(
     subject.name = name;
     subject.unit = Some(&*unit);
     subject.is_client = true;
-    let (serial, identity) =
-        open(&signer.clients)?.issue(subject, validity(now_unix_seconds, USER_SECONDS))?;
+    subject.serial = terms.serial;
+    let validity = validity(now_unix_seconds, terms.lifetime_seconds);
+    let (serial, identity) = open(&signer.clients)?.issue(subject, validity.clone())?;
 
     let authorities = keyring.authorities.iter().map(|it| &*it.clients.0).collect();
-    let record =
-        holder.record(signer.number().unwrap_or(0), serial, now_unix_seconds + USER_SECONDS);
+    let record = holder.record(signer.number().unwrap_or(0), serial, validity.end);
     Ok(Some((UserCertificate { identity: identity.into(), authorities, serial }, record)))
 }
 

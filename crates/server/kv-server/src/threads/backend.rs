@@ -10,8 +10,8 @@ use std::{io, thread};
 use handoff::Sender;
 use kv_gateway::Gate;
 use kv_node::apply::{
-    Applier, Completeness, Host, Parts, ReportTask, SavedTimes, Task, Thresholds, member_names,
-    version,
+    Applier, CertificateTerms, Completeness, Host, Parts, ReportTask, SavedTimes, Task, Thresholds,
+    member_names, version,
 };
 use kv_node::maintenance::Policy;
 use kv_node::peers::Peers;
@@ -181,8 +181,9 @@ impl Host for ServerHost {
         &self,
         auth: &Auth,
         user: &str,
+        terms: CertificateTerms,
     ) -> Result<(UserCertificate, IssuedCertificate), RpcError> {
-        calls::issue_certificate(auth, user)
+        calls::issue_certificate(auth, user, terms)
     }
 
     fn sync_time(&self, index: Index) -> Option<Duration> {

@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use handoff::Sender;
-use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES};
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES, Privilege};
+use kv_proto::keyring::KeyringCommand;
 use kv_proto::quota::QuotaCommand;
 use kv_proto::{
     AdminCall, Caller, ClusterCommand, Command, Consistency, Forward, Limits, LogCommand,
@@ -33,6 +34,7 @@ use kv_store::{Auth, Need};
 use log::debug;
 use raft_core::{Index, NodeId};
 
+use crate::auth::is_signed;
 use crate::replica::{Call, Denied, Event, Inspection, Inspector, Query, Request, RequestId};
 use crate::reply::size as reply_size;
 use crate::request_memory::SMALL_REQUEST_BYTES;
@@ -65,6 +67,8 @@ pub enum Action {
     Observe,
     /// Maintain the node or the cluster. Only root may.
     Administer,
+    /// Take a snapshot, which needs a privilege.
+    Backup,
 }
 
 /// An admitted operation, and where it goes next.
@@ -188,6 +192,7 @@ fn admit_as(context: &Context<'_>, operation: Operation<'_>) -> Result<Admitted,
             let need = match action {
                 Action::Observe => Need::AnyUser,
                 Action::Administer => Need::Root,
+                Action::Backup => Need::Privilege(Privilege::Backup),
             };
             auth.authorize(principal, need).map(|()| Admitted::InPlace)
         }
@@ -233,7 +238,7 @@ fn access(operation: &Operation<'_>) -> Access {
     let call = match operation {
         Operation::Rpc(_, request) => &request.call,
         Operation::Inspect { .. } | Operation::Gateway(Action::Observe) => return Access::Monitor,
-        Operation::Gateway(Action::Administer) => return Access::Administer,
+        Operation::Gateway(Action::Administer | Action::Backup) => return Access::Administer,
     };
 
     match call {
@@ -528,6 +533,16 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
             return Err(RpcError::NotPermitted);
         }
 
+        if let AuthCommand::ChangePassword(change) = change
+            && !is_signed(context.auth, change)
+        {
+            return Err(RpcError::NotPermitted);
+        }
+
+        if let AuthCommand::Keyring(KeyringCommand::Extend { expires_at, .. }) = change {
+            check_renewal(context, *expires_at)?;
+        }
+
         // A change without an effect costs no log entry either.
         if context.auth.authorize(context.principal, Need::Root).is_ok() {
             context.auth.check_effect(change)?;
@@ -543,15 +558,36 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
     Ok(context.propose(Need::Command(&LogCommand::Cluster(command)), bytes))
 }
 
+/// A holder must not record a later expiry than its renewal can have. That would hide the real one.
+fn check_renewal(context: &Context<'_>, expires_at: u64) -> Result<(), RpcError> {
+    // Another node may have issued the renewal, by its own clock.
+    const CLOCK_SKEW_SECONDS: u64 = 3600;
+
+    let now_unix_seconds = (context.unix_millis)() / 1000;
+    let certificate = context.principal.certificate().ok_or(RpcError::NotPermitted)?;
+    let lifetime_seconds = context.auth.renewal_of(certificate, now_unix_seconds)?;
+
+    let latest = now_unix_seconds + lifetime_seconds + CLOCK_SKEW_SECONDS;
+    if expires_at <= latest { Ok(()) } else { Err(RpcError::NotPermitted) }
+}
+
 /// Anyone may log in, and logins wait in a queue, so they must be small.
 #[inline(never)]
 fn auth_query(call: Box<AuthCall>) -> Result<Query, RpcError> {
-    if let AuthCall::Login(Credentials::Password { user, password }) = &*call
-        && user.len().max(password.expose().len()) > MAX_NAME_BYTES
-    {
-        return Err(AuthError::LoginFailed.into());
+    let is_long = |text: &str| text.len() > MAX_NAME_BYTES;
+    match &*call {
+        AuthCall::Login(Credentials::Password { user, password })
+            if is_long(user) || is_long(password.expose()) =>
+        {
+            Err(AuthError::LoginFailed.into())
+        }
+        AuthCall::PreparePassword { current, new }
+            if is_long(current.expose()) || is_long(new.expose()) =>
+        {
+            Err(AuthError::PasswordTooLong.into())
+        }
+        _ => Ok(Query::Auth(call)),
     }
-    Ok(Query::Auth(call))
 }
 
 #[inline(never)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_proto::admin::ReportTopic;
 use kv_proto::audit::AuditQuery;
 use kv_proto::auth::{AuthError, Secret};
-use kv_proto::certificates::IssuedCertificate;
+use kv_proto::certificates::{IssuedCertificate, MAX_LIFETIME_SECONDS};
 use kv_proto::keyring::{TokenHash, UserCertificate};
 use kv_proto::{BackupRequest, ClusterSettings, Header, RpcError, Sending};
 use kv_store::Auth;
@@ -17,6 +17,20 @@ use super::archive::LogTask;
 use super::revision_times::SavedTimes;
 use crate::auth::PasswordJob;
 use crate::replica::{Deadline, RequestId};
+
+/// What a new certificate has besides its user.
+#[derive(Clone, Copy, Debug)]
+pub struct CertificateTerms {
+    pub lifetime_seconds: u64,
+    /// The serial number of the certificate that it renews.
+    pub serial: Option<u64>,
+}
+
+impl Default for CertificateTerms {
+    fn default() -> Self {
+        Self { lifetime_seconds: MAX_LIFETIME_SECONDS, serial: None }
+    }
+}
 
 /// The services of the process. No method may block for long. The defaults suit a host without
 /// certificates or a network.
@@ -43,6 +57,7 @@ pub trait Host {
         &self,
         _auth: &Auth,
         _user: &str,
+        _terms: CertificateTerms,
     ) -> Result<(UserCertificate, IssuedCertificate), RpcError> {
         Err(AuthError::NoAuthority.into())
     }

@@ -40,7 +40,7 @@ pub use self::archive::LogTask;
 use self::change_log::ChangeLog;
 pub use self::completeness::Completeness;
 use self::extra_log::ExtraLog;
-pub use self::host::{AuditSearch, BackupTask, Host, ReportTask, Task};
+pub use self::host::{AuditSearch, BackupTask, CertificateTerms, Host, ReportTask, Task};
 use self::notices::Notices;
 use self::removals::Removals;
 use self::replay_limit::ReplayLimit;

@@ -21,6 +21,7 @@ pub(super) struct Notices {
     clock: Clock,
     has_corrupt_alarm: bool,
     quotas: Arc<QuotaTable>,
+    are_leases_scarce: bool,
     log_retention: Option<LogRetention>,
 }
 
@@ -33,6 +34,7 @@ impl Notices {
             clock: Clock::default(),
             has_corrupt_alarm: false,
             quotas: Arc::default(),
+            are_leases_scarce: false,
             log_retention: None,
         }
     }
@@ -78,6 +80,11 @@ impl Notices {
         if !Arc::ptr_eq(&self.quotas, store.quotas()) {
             self.quotas = Arc::clone(store.quotas());
             self.send(Notice::Quotas(Arc::clone(store.quotas())));
+        }
+
+        let are_scarce = store.are_leases_scarce();
+        if std::mem::replace(&mut self.are_leases_scarce, are_scarce) != are_scarce {
+            self.send(Notice::ScarceLeases(are_scarce));
         }
     }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use kv_proto::admin::{self, Health, Trace};
 use kv_proto::auth::{AuthCall, AuthError, AuthReply, Credentials, Secret};
-use kv_proto::certificates::CertificateList;
+use kv_proto::certificates::{CertificateList, MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECONDS};
 use kv_proto::keyring::{KeyringCall, KeyringReply, KeyringStatus};
+use kv_proto::levels::PRIVILEGE_LEVEL;
 use kv_proto::log_feed::LogCall;
 use kv_proto::standby::StandbyStatus;
 use kv_proto::{
@@ -21,7 +22,7 @@ use raft_driver::replica::{StageEvent, WriteStage};
 use super::archive::LogTask;
 use super::removals::has_left;
 use super::revision_times::Moment;
-use super::{Applier, AuditSearch, BackupTask, Host, ReportTask, Task};
+use super::{Applier, AuditSearch, BackupTask, CertificateTerms, Host, ReportTask, Task};
 use crate::audit::Client;
 use crate::auth::{PasswordJob, PasswordWork};
 use crate::reads::{Keys, ReadRequest};
@@ -146,7 +147,7 @@ impl<H: Host> Applier<H> {
         }))
     }
 
-    /// Rejects a write that a quota by prefix forbids, or returns it to the event loop.
+    /// Rejects a write beyond a quota or a share, or returns it to the event loop.
     fn screen(&mut self, waiter: RequestId, deadline: Deadline, command: Command) -> Response {
         let now = self.shared.clock.now();
         deadline.check(now).map_err(|why| read_error(&why))?;
@@ -308,7 +309,9 @@ impl<H: Host> Applier<H> {
                     user: user.map(str::to_owned),
                 }
             }
-            AuthCall::Login(_) if !auth.is_enabled() => return Err(AuthError::NotEnabled.into()),
+            AuthCall::Login(_) | AuthCall::PreparePassword { .. } if !auth.is_enabled() => {
+                return Err(AuthError::NotEnabled.into());
+            }
             // The leader is about to provide the key. Every client retries this error.
             AuthCall::Login(_) if auth.token_key().is_none() => return Err(RpcError::NoLeader),
             AuthCall::Login(Credentials::Password { user, password }) => {
@@ -317,6 +320,12 @@ impl<H: Host> Applier<H> {
             }
             AuthCall::Login(Credentials::Token(token)) => self.log_in_again(token)?,
             AuthCall::Hash(password) => return self.spawn(slow(PasswordWork::Hash(password))),
+            AuthCall::PreparePassword { current, new } => {
+                self.require_self_service()?;
+                let user = auth.name_of(request_id.principal).ok_or(AuthError::NoCredentials)?;
+                let user = user.to_owned();
+                return self.spawn(slow(PasswordWork::Change { auth, user, current, new }));
+            }
             AuthCall::Audit(query) => {
                 return self.spawn(Task::Audit(AuditSearch { request_id, header, query }));
             }
@@ -324,6 +333,13 @@ impl<H: Host> Applier<H> {
             AuthCall::User(name) => AuthReply::Names(auth.roles_of(&name)?),
             AuthCall::Roles => AuthReply::Names(auth.roles()),
             AuthCall::Role(name) => AuthReply::Permissions(auth.permissions_of(&name)?),
+            AuthCall::Privileges(role) => AuthReply::Privileges(auth.privileges_of(&role)?),
+            AuthCall::OwnedLeases { after } => {
+                self.store().owned_leases(request_id.principal, after)
+            }
+            AuthCall::LeaseHolders => {
+                AuthReply::LeaseHolders(self.store().lease_holders(request_id.principal))
+            }
             AuthCall::Keyring(call) => AuthReply::Keyring(self.keyring(request_id, call)?),
         };
         Ok(Some(admin_reply(AdminReply::Auth(reply))))
@@ -350,12 +366,59 @@ impl<H: Host> Applier<H> {
                 KeyringReply::JoinToken(token, hash)
             }
             KeyringCall::Issue(user) => {
-                let (issued, record) = self.host.issue_certificate(auth, &user)?;
-                // Audited here, because the client may never record the certificate in the log.
-                self.shared.audit.issued(self.client(request_id), &user, issued.serial);
-                KeyringReply::Issued(issued, Some(record))
+                let user_id = auth.user(&user).and_then(|(user, _)| user.user_id());
+                let user_id = user_id.unwrap_or_default();
+                self.issue(request_id, &user, auth.certificate_lifetime_seconds(user_id))?
             }
+            KeyringCall::IssueFor { user, lifetime_seconds } => {
+                self.issue(request_id, &user, lifetime_seconds)?
+            }
+            KeyringCall::Renew => self.renew(request_id)?,
         })
+    }
+
+    fn issue(
+        &self,
+        request_id: RequestId,
+        user: &str,
+        lifetime_seconds: u64,
+    ) -> Result<KeyringReply, RpcError> {
+        if !(MIN_LIFETIME_SECONDS..=MAX_LIFETIME_SECONDS).contains(&lifetime_seconds) {
+            return Err(RpcError::invalid("a certificate must be valid for an hour to a year"));
+        }
+
+        let terms = CertificateTerms { lifetime_seconds, serial: None };
+        let (issued, record) = self.host.issue_certificate(self.store().auth(), user, terms)?;
+        // Audited here, because the client may never record the certificate in the log.
+        self.shared.audit.issued(self.client(request_id), user, issued.serial);
+        Ok(KeyringReply::Issued(issued, Some(record)))
+    }
+
+    /// Issues a successor of the sender's certificate.
+    fn renew(&self, request_id: RequestId) -> Result<KeyringReply, RpcError> {
+        self.require_self_service()?;
+
+        let auth = self.store().auth();
+        let principal = request_id.principal;
+        let (id, user) = principal.certificate().zip(auth.name_of(principal)).ok_or_else(|| {
+            RpcError::invalid("only a certificate that this cluster has issued can be renewed")
+        })?;
+
+        let lifetime_seconds = auth.renewal_of(id, self.shared.clock.unix_millis() / 1000)?;
+        let terms = CertificateTerms { lifetime_seconds, serial: Some(id.serial) };
+        let (issued, record) = self.host.issue_certificate(auth, user, terms)?;
+        self.shared.audit.renewed(self.client(request_id), id.serial);
+        Ok(KeyringReply::Issued(issued, Some(record)))
+    }
+
+    fn require_self_service(&self) -> Result<(), RpcError> {
+        if self.store().cluster().feature_level >= PRIVILEGE_LEVEL {
+            return Ok(());
+        }
+        Err(RpcError::invalid(
+            "this needs feature level 10, which ends the way back to 0.5.0: root raises the level \
+             with its first 'kv-cli role grant-privilege' or 'kv-cli cert client --valid-for'",
+        ))
     }
 
     /// Verifies the token of an earlier login, and renews the token if that is due.

@@ -415,6 +415,13 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
         AuthCommand::RevokePermission { role, key, range_end } => {
             ("role-revoke", format!("{} from {role}", keys(key, range_end)))
         }
+        AuthCommand::GrantPrivilege { role, privilege } => {
+            ("role-grant", format!("the privilege {} to {role}", privilege.name()))
+        }
+        AuthCommand::RevokePrivilege { role, privilege } => {
+            ("role-revoke", format!("the privilege {} from {role}", privilege.name()))
+        }
+        AuthCommand::ChangePassword(change) => ("passwd", change.name.clone()),
         AuthCommand::ResetRoot { .. } => ("root-reset", "through a data directory".to_owned()),
         AuthCommand::ProvideTokenKey(_) => return None,
         AuthCommand::Keyring(change) => match change {
@@ -427,6 +434,8 @@ fn describe_auth(command: &AuthCommand) -> Option<(&'static str, String)> {
             // Several nodes may propose the same step, and only the first has an effect. The node
             // that issues a certificate audits it locally.
             KeyringCommand::Record(_)
+            | KeyringCommand::RecordFor { .. }
+            | KeyringCommand::Extend { .. }
             | KeyringCommand::Found { .. }
             | KeyringCommand::Provide { .. }
             | KeyringCommand::Publish { .. }

@@ -101,7 +101,7 @@ impl AuditLog {
         self.note(Kind::FailedLogin, client, AuditRecord::default());
     }
 
-    /// Records something that only root may do, and that has no log entry.
+    /// Records administration that has no log entry.
     pub fn administered(&self, client: Client<'_>, action: &'static str) {
         let record = AuditRecord { action: action.into(), ..AuditRecord::default() };
         self.note(Kind::Administration, client, record);
@@ -115,6 +115,16 @@ impl AuditLog {
             ..AuditRecord::default()
         };
         self.note(Kind::Certificate, client, record);
+    }
+
+    /// Records that the holder of a certificate has got its successor.
+    pub(crate) fn renewed(&self, client: Client<'_>, serial: u64) {
+        let record = AuditRecord {
+            action: "cert-renew".into(),
+            detail: Some(format!("{serial:016x}").into()),
+            ..AuditRecord::default()
+        };
+        self.note(Kind::Administration, client, record);
     }
 
     /// Records that an operation has failed, if the reason is a missing login or permission.

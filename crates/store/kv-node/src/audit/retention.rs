@@ -22,11 +22,15 @@ const KEPT_PART: u64 = 8;
 const GROUP_PART: u64 = 64;
 
 /// The actions that clients without the role root can cause, and those of the node itself.
-const ORDINARY: [&str; 9] = [
+const ORDINARY: [&str; 13] = [
     "put",
     "delete",
     "lease-grant",
     "lease-revoke",
+    "passwd",
+    "cert-renew",
+    "backup",
+    "read-log",
     "login",
     "login-failed",
     "denied",

@@ -3,6 +3,7 @@
 //! What a principal may do is decided in `kv-store`. Here are the parts that need a clock or much
 //! processor time: `tokens`, and `passwords` with their `throttle`.
 
+mod password_change;
 mod passwords;
 mod throttle;
 mod tokens;
@@ -11,6 +12,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use kv_proto::auth::Secret;
 use sha2::Sha256;
 
+pub(crate) use self::password_change::is_signed;
 pub use self::passwords::{PasswordJob, PasswordWork, Passwords, hash};
 pub use self::tokens::Tokens;
 

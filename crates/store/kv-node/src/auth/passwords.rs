@@ -18,7 +18,7 @@ use log::warn;
 use raft_core::Time;
 
 use super::throttle::Throttle;
-use super::{Tokens, mac};
+use super::{Tokens, mac, password_change};
 use crate::audit::{AuditLog, Client};
 use crate::client_source::source;
 use crate::clock::SharedClock;
@@ -53,6 +53,7 @@ impl PasswordJob {
 pub enum PasswordWork {
     Login { auth: Arc<Auth>, tokens: Tokens, user: String, password: Secret },
     Hash(Secret),
+    Change { auth: Arc<Auth>, user: String, current: Secret, new: Secret },
 }
 
 /// The jobs that wait, and what earlier ones have found.
@@ -87,7 +88,7 @@ impl Passwords {
     /// Queues a job. Returns its response if the queue is full.
     pub fn push(&mut self, job: PasswordJob) -> Option<Reply> {
         let name = match &job.work {
-            PasswordWork::Login { user, .. } => user.clone(),
+            PasswordWork::Login { user, .. } | PasswordWork::Change { user, .. } => user.clone(),
             PasswordWork::Hash(_) => String::new(),
         };
         let rejected = self.queue.push(job.address().map(source), &name, job).err()?;
@@ -114,27 +115,45 @@ impl Passwords {
 
     fn execute(&mut self, job: &PasswordJob) -> Result<AuthReply, RpcError> {
         job.deadline.check(self.clock.now()).map_err(|why| read_error(&why))?;
-        let (auth, tokens, user, password) = match &job.work {
-            PasswordWork::Hash(password) => {
-                return self.timed(|| hash(password)).map(AuthReply::Hash);
-            }
-            PasswordWork::Login { auth, tokens, user, password } => (auth, tokens, user, password),
-        };
 
+        match &job.work {
+            PasswordWork::Hash(password) => self.timed(|| hash(password)).map(AuthReply::Hash),
+            PasswordWork::Login { auth, tokens, user, password } => {
+                let principal = self.log_in(job, auth, user, password)?;
+
+                let now = self.clock.unix_millis();
+                let token = Tokens::issue(auth, principal, now);
+                let principal = principal.with_proof(auth.token_proof(tokens.end_of(now)));
+                Ok(AuthReply::LoggedIn { principal, token: token.ok_or(RpcError::NoLeader)? })
+            }
+            PasswordWork::Change { auth, user, current, new } => {
+                self.log_in(job, auth, user, current)?;
+
+                let change = password_change::sign(auth, user, self.timed(|| hash(new))?);
+                change.map(AuthReply::Password).ok_or(RpcError::NoLeader)
+            }
+        }
+    }
+
+    /// Checks a password, and records the attempt.
+    fn log_in(
+        &mut self,
+        job: &PasswordJob,
+        auth: &Auth,
+        user: &str,
+        password: &Secret,
+    ) -> Result<Principal, AuthError> {
         let principal = self.check(auth, user, password.expose());
-        let name = auth.user(user).map(|_| &**user);
+        let name = auth.user(user).map(|_| user);
         let client = Client { name, source: job.request_id.source };
         let Some(principal) = principal else {
             self.audit.login_failed(client);
             self.note_failure(job, user);
-            return Err(AuthError::LoginFailed.into());
+            return Err(AuthError::LoginFailed);
         };
-        self.audit.logged_in(client);
 
-        let now = self.clock.unix_millis();
-        let token = Tokens::issue(auth, principal, now);
-        let principal = principal.with_proof(auth.token_proof(tokens.end_of(now)));
-        Ok(AuthReply::LoggedIn { principal, token: token.ok_or(RpcError::NoLeader)? })
+        self.audit.logged_in(client);
+        Ok(principal)
     }
 
     /// Slows down further logins from the job's address, and warns the operator.

@@ -4,7 +4,7 @@
 //! Rules:
 //! 1. A leader raises its cluster to the *floor*, [`MIN_FEATURE_LEVEL`], immediately. It asks no
 //!    member, because the handshake admits no peer below the floor.
-//! 2. The level rises above the floor only for a client's command that needs it, and only while
+//! 2. The level rises above the floor only for an operator's command that needs it, and only while
 //!    that command is being retried. So an upgrade alone never rules out a rollback.
 //! 3. For such a rise, every member must support the level: voters, learners, and members that are
 //!    leaving. A member that is down may return with an earlier release than it has announced, so

@@ -141,6 +141,8 @@ pub enum Notice {
     PrefixStates(Option<ClusterCommand>),
     /// The quotas by prefix after the last applied entry.
     Quotas(Arc<QuotaTable>),
+    /// Whether a user may be near its share of the leases.
+    ScarceLeases(bool),
     /// The `CORRUPT` alarm has changed in the state, which includes the log up to `applied`.
     CorruptAlarm { is_raised: bool, applied: Index },
     /// How much of the log stays for nodes that are behind.
@@ -475,6 +477,9 @@ impl Application for KvApplication {
         match call {
             Call::Write(command) => {
                 let envelope = LogCommand::feature_level(command);
+                if envelope > self.feature_level && LogCommand::is_self_service(command) {
+                    return Err(RpcError::LevelMissing(Feature::Other));
+                }
                 self.check_level(envelope, status)?;
                 self.ticks.note_write();
 
@@ -607,6 +612,7 @@ impl Application for KvApplication {
             Notice::Alarm(command) => self.alarm = command,
             Notice::PrefixStates(command) => self.prefix_states = command,
             Notice::Quotas(quotas) => self.screening.quotas = quotas,
+            Notice::ScarceLeases(are_scarce) => self.screening.are_leases_scarce = are_scarce,
             Notice::CorruptAlarm { is_raised, applied } => {
                 self.corrupt_alarm.learn(is_raised, applied);
             }

@@ -57,6 +57,7 @@ use super::key_index::{Keys, WatchId, keys};
 use super::route::{MAX_SEARCHES, Route, Search, Searcher, is_worthwhile};
 use super::scan::{Batch, Scan, ScanId, before};
 use super::shared_event::{SharedEvent, SharedReply};
+use super::users::{Amount, UserWatches};
 use super::window::Window;
 use crate::activity::Activity;
 use crate::memory::{Charge, ResponseMemory, Waiting};
@@ -133,6 +134,7 @@ pub(super) struct Hub {
     /// The clients that wait for the memory of a paced reply, with the size of its first event.
     starved: VecDeque<(ClientId, usize)>,
     contention: Option<Waiting>,
+    users: UserWatches,
     /// The sum of [`Client::watches_bytes`] over all clients.
     watches_bytes: usize,
     messages: Sender<Message>,
@@ -242,6 +244,7 @@ impl Hub {
             memory,
             starved: VecDeque::new(),
             contention: None,
+            users: UserWatches::default(),
             watches_bytes: 0,
             messages,
             rejection: None,
@@ -494,6 +497,7 @@ impl Hub {
         let current = self.feed.revision();
         let header = self.header(current);
 
+        let within_share = self.users.check_share(principal, &self.auth, self.free());
         let all_bytes = &self.unfetched_bytes;
         let messages = &self.messages;
         let client = self.clients.entry(client_id).or_insert_with(|| Client {
@@ -510,6 +514,7 @@ impl Hub {
             Some(error) => Err(error.clone()),
             None if self.import == ImportState::InProgress => Err(RpcError::Importing),
             None => may_create(client, id, self.watches.len(), &self.settings)
+                .and(within_share)
                 .and_then(|()| may_hold(client, &watch, self.watches_bytes, &self.memory)),
         };
         // A denial takes precedence over the other errors.
@@ -571,6 +576,7 @@ impl Hub {
 
         client.watches_bytes += active.size_bytes();
         self.watches_bytes += active.size_bytes();
+        self.users.add(principal, active.size_bytes());
         client.watches.insert(id, self.next_watch);
         self.watches.insert(self.next_watch, active);
         self.unplaced.push(self.next_watch);
@@ -661,11 +667,22 @@ impl Hub {
         }
     }
 
+    /// Returns what is left of the node's limits for watches.
+    fn free(&self) -> Amount {
+        let max_count = self.settings.limit(Setting::MaxWatches);
+        let (_, max_bytes) = watches_limit_bytes(&self.memory);
+        Amount {
+            count: max_count.saturating_sub(self.watches.len() as u64),
+            bytes: max_bytes.saturating_sub(self.watches_bytes) as u64,
+        }
+    }
+
     /// Removes a watch from everything but its client. Returns the revision up to which it has
     /// reported everything.
     fn remove(&mut self, id: WatchId) -> Revision {
         let Some(watch) = self.watches.remove(&id) else { return Revision::ZERO };
         self.watches_bytes -= watch.size_bytes();
+        self.users.remove(watch.principal, watch.size_bytes());
         if let Some(client) = self.clients.get_mut(&watch.client) {
             client.watches_bytes -= watch.size_bytes();
         }
@@ -1112,6 +1129,11 @@ impl Hub {
 
         rule(self.stalled == stalled().count(), "the number of stalled watches equals a recount")?;
         let watches_bytes = self.watches.values().map(ActiveWatch::size_bytes).sum::<usize>();
+        let of_users = self.watches.values().filter(|it| it.principal.user_id().is_some());
+        rule(
+            self.users.count() == of_users.count() as u64,
+            "the watches of users equal a recount",
+        )?;
         rule(self.watches_bytes == watches_bytes, "the size of all watches equals a recount")?;
         rule(self.cache.is_consistent(), "the size of the event cache is counted and limited")
     }
@@ -1143,6 +1165,13 @@ fn may_create(
     Ok(())
 }
 
+/// Returns the memory for watches, without and with the reserve for clients that have few.
+fn watches_limit_bytes(memory: &ResponseMemory) -> (usize, usize) {
+    let budget_bytes = memory.setting_bytes().max(MIN_WATCHES_BYTES);
+    let limit_bytes = memory.heap().share_until_rejection(budget_bytes);
+    (limit_bytes, limit_bytes.saturating_add(limit_bytes / 4))
+}
+
 /// Checks that there is memory for another watch. A client that leaks watches cannot take the last.
 fn may_hold(
     client: &Client,
@@ -1150,15 +1179,15 @@ fn may_hold(
     all_bytes: usize,
     memory: &ResponseMemory,
 ) -> Result<(), RpcError> {
-    let budget_bytes = memory.setting_bytes().max(MIN_WATCHES_BYTES);
-    let limit_bytes = memory.heap().share_until_rejection(budget_bytes);
-    let left_bytes = limit_bytes.saturating_add(limit_bytes / 4).saturating_sub(all_bytes);
+    let (limit_bytes, with_reserve_bytes) = watches_limit_bytes(memory);
+    let left_bytes = with_reserve_bytes.saturating_sub(all_bytes);
     let own_bytes = client.watches_bytes + watch_bytes(&watch.key, &watch.range_end);
     if all_bytes < limit_bytes || own_bytes <= OWN_WATCHES_BYTES.max(left_bytes / RESERVE_PARTS) {
         return Ok(());
     }
 
-    let remedy = if limit_bytes < budget_bytes { "add memory" } else { "raise max-answer-memory" };
+    let remedy =
+        if limit_bytes < memory.setting_bytes() { "add memory" } else { "raise max-answer-memory" };
     Err(RpcError::invalid(format!(
         "the node's watches have reached their memory limit of {limit_bytes} bytes: cancel unused \
          watches, use another node, or {remedy}"

@@ -42,6 +42,7 @@ mod route;
 mod runner;
 mod scan;
 mod shared_event;
+mod users;
 mod window;
 
 pub use excerpt::Excerpt;

@@ -68,6 +68,7 @@ impl Store {
                 | AuthCommand::AddRole { .. }
                 | AuthCommand::GrantRole { .. }
                 | AuthCommand::GrantPermission { .. }
+                | AuthCommand::GrantPrivilege { .. }
         );
         if adds && bytes.len() > MAX_TABLE_BYTES {
             return Err(AuthError::TooMany.into());

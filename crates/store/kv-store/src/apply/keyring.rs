@@ -44,6 +44,12 @@ impl Store {
         let mut certificates = self.replicated.auth.certificates().clone();
         match command {
             KeyringCommand::Record(certificate) => certificates.record(*certificate),
+            KeyringCommand::RecordFor { certificate, lifetime_seconds } => {
+                certificates.record_for(*certificate, *lifetime_seconds);
+            }
+            KeyringCommand::Extend { serial, expires_at } => {
+                certificates.extend(*serial, *expires_at);
+            }
             KeyringCommand::RevokeUser { name } => {
                 let user = self.replicated.auth.user(name).and_then(|(user, _)| user.user_id());
                 // The series is a hash: after a restore, a counter would repeat a used series.

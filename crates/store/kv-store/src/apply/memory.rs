@@ -12,7 +12,7 @@ use crate::store::Store;
 use crate::tables::MEMORY_LIMITS;
 
 /// The memory that is counted for each lease.
-const LEASE_BYTES: u64 = 80;
+pub(super) const LEASE_BYTES: u64 = 80;
 
 impl Store {
     /// The memory of the keys, the leases and the history, approximately. Caches and buffers have

@@ -17,6 +17,7 @@ mod import;
 mod keyring;
 mod kv;
 mod lease;
+mod lease_owners;
 mod memory;
 mod overlay;
 mod quota;

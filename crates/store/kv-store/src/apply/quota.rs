@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kv_proto::quota::{Fullness, MAX_CHILDREN, PrefixState, QuotaCommand, QuotaUnit};
 use kv_proto::span::Span;
-use kv_proto::{Command, LogCommand, RpcError, Write, prefix_end};
+use kv_proto::{Command, LeaseCommand, LogCommand, Principal, RpcError, Write, prefix_end};
 
 use crate::mvcc::index::pair_size_bytes;
 use crate::mvcc::live_key::LiveKey;
@@ -66,8 +66,8 @@ impl<'s> Growth<'s> {
 }
 
 impl Store {
-    /// Checks a log command against the quotas by prefix before it is proposed. Changes nothing,
-    /// and leaves every other fault of the command to [`apply`](Self::apply).
+    /// Checks a log command against the quotas and the shares of leases before it is proposed.
+    /// Changes nothing, and leaves every other fault of the command to [`apply`](Self::apply).
     ///
     /// # Errors
     ///
@@ -92,6 +92,9 @@ impl Store {
                 put.value.map_or(Ok(()), |value| self.screen_put(put.key, value.len()))
             }
             Write::Transaction(transaction) => self.screen_transaction(&transaction),
+            Write::Lease(LeaseCommand::Grant { .. }) => {
+                self.screen_grant(Principal::split(command).0)
+            }
             _ => Ok(()),
         }
     }

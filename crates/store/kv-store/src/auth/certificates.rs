@@ -9,19 +9,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::certificates::{CertificateId, IssuedCertificate, ListedCertificate};
+use kv_proto::RpcError;
+use kv_proto::certificates::{
+    CertificateId, IssuedCertificate, ListedCertificate, MAX_LIFETIME_SECONDS,
+};
 
 use super::Auth;
 use super::table::list;
 use crate::codec::{Cursor, put_number};
 
 /// The maximum number of records. One more displaces the one that expires first. That is safe,
-/// because no decision depends on a record.
+/// because only a renewal depends on a record, and is rejected without one.
 const MAX_RECORDS: usize = 4096;
 
-/// A certificate counts as renewed if its user has got another one within its last 90 days. All
-/// last a year, so the other one expires at least this much later.
+/// A certificate counts as renewed if its user has got another one within its last 90 days. If
+/// both last a year, the other one expires at least this much later.
 const RENEWED_BY_SECONDS: u64 = 275 * 86_400;
+
+/// A certificate of a short lifetime is due only in the last of this many parts of it.
+const DUE_PART: u64 = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Certificates {
@@ -32,6 +38,8 @@ pub(crate) struct Certificates {
     /// The revoked serial numbers that a backup has copied here, because it omits the keyring.
     /// [`Auth::revoked`] is the union of these and the keyring's.
     pub(crate) revoked: BTreeSet<u64>,
+    /// The lifetime in seconds that root has last chosen for each user's certificates, if any.
+    lifetimes: BTreeMap<u32, u64>,
 }
 
 impl Certificates {
@@ -42,6 +50,17 @@ impl Certificates {
             && let Some(&first_to_expire) = self.issued.values().min_by_key(|it| it.expires_at)
         {
             self.issued.remove(&first_to_expire.id.serial);
+        }
+    }
+
+    pub(crate) fn record_for(&mut self, certificate: IssuedCertificate, lifetime_seconds: u64) {
+        self.lifetimes.insert(certificate.user_id, lifetime_seconds);
+        self.record(certificate);
+    }
+
+    pub(crate) fn extend(&mut self, serial: u64, expires_at: u64) {
+        if let Some(record) = self.issued.get_mut(&serial) {
+            record.expires_at = record.expires_at.max(expires_at);
         }
     }
 
@@ -61,6 +80,9 @@ impl Certificates {
         numbers.extend(self.series.iter().flat_map(|(user, it)| [*user, *it].map(u64::from)));
         numbers.push(self.revoked.len() as u64);
         numbers.extend(&self.revoked);
+        // Without lifetimes, the table has the format and the digest of feature level 9.
+        numbers
+            .extend(self.lifetimes.iter().flat_map(|(user, seconds)| [u64::from(*user), *seconds]));
 
         let mut bytes = Vec::new();
         for number in numbers {
@@ -85,12 +107,17 @@ impl Certificates {
             Some((serial, IssuedCertificate { id, user_id, expires_at }))
         };
 
-        let table = Self {
+        let mut table = Self {
             issued: list(cursor, record)?,
             series: list(cursor, |it| Some((it.number_u32()?, it.number_u32()?)))?,
             revoked: (0..cursor.number()?).map(|_| cursor.number()).collect::<Option<_>>()?,
+            lifetimes: BTreeMap::new(),
         };
-        cursor.is_empty().then_some(table)
+
+        while !cursor.is_empty() {
+            table.lifetimes.insert(cursor.number_u32()?, cursor.number()?);
+        }
+        Some(table)
     }
 }
 
@@ -117,6 +144,38 @@ impl Auth {
         self.certificates.issued.contains_key(&serial)
     }
 
+    /// Returns how long a user's next certificate is valid.
+    pub fn certificate_lifetime_seconds(&self, user_id: u32) -> u64 {
+        self.certificates.lifetimes.get(&user_id).copied().unwrap_or(MAX_LIFETIME_SECONDS)
+    }
+
+    /// Returns the lifetime in seconds of a renewal of this certificate.
+    ///
+    /// # Errors
+    ///
+    /// If only root can replace the certificate.
+    pub fn renewal_of(&self, id: CertificateId, now_unix_seconds: u64) -> Result<u64, RpcError> {
+        let rejected = |why| {
+            RpcError::invalid(format!(
+                "this certificate cannot be renewed, because {why}: ask root for a new one, from \
+                 'kv-cli cert client'"
+            ))
+        };
+
+        // The CA that is being replaced may have been stolen.
+        if self.authorities.last() != Some(&id.authority) {
+            return Err(rejected("its CA is being rotated"));
+        }
+        match self.certificates.issued.get(&id.serial) {
+            // A connection can outlast its certificate.
+            Some(record) if record.expires_at <= now_unix_seconds => {
+                Err(rejected("it has expired"))
+            }
+            Some(record) => Ok(self.certificate_lifetime_seconds(record.user_id)),
+            None => Err(rejected("the cluster has no record of it")),
+        }
+    }
+
     pub(crate) fn certificates(&self) -> &Certificates {
         &self.certificates
     }
@@ -133,12 +192,18 @@ impl Auth {
 
         let listed = |&IssuedCertificate { id, user_id, expires_at }: &IssuedCertificate| {
             let later_by = latest.get(&user_id).map_or(0, |it| it.saturating_sub(expires_at));
+            let lifetime_seconds = self.certificate_lifetime_seconds(user_id);
+            let successor_seconds = if lifetime_seconds < MAX_LIFETIME_SECONDS {
+                lifetime_seconds / 2
+            } else {
+                RENEWED_BY_SECONDS
+            };
             Some(ListedCertificate {
                 serial: id.serial,
                 user: self.rights.get(&user_id)?.name.clone(),
                 expires_at,
                 is_revoked: self.is_revoked(user_id, id),
-                is_renewed: later_by >= RENEWED_BY_SECONDS,
+                is_renewed: later_by >= successor_seconds,
             })
         };
         records.into_iter().filter_map(listed).collect()
@@ -163,6 +228,14 @@ impl Auth {
     pub fn unrenewed_certificates(&self, now_unix_seconds: u64) -> Vec<ListedCertificate> {
         let mut all = self.list_certificates();
         all.retain(|it| !it.is_revoked && !it.is_renewed && it.expires_at > now_unix_seconds);
+
+        // Otherwise, a certificate of a week would cause a warning from its first day on.
+        all.retain(|it| {
+            let record = self.certificates.issued.get(&it.serial);
+            let lifetime_seconds =
+                record.and_then(|it| self.certificates.lifetimes.get(&it.user_id));
+            lifetime_seconds.is_none_or(|all| it.expires_at - now_unix_seconds <= all / DUE_PART)
+        });
         all
     }
 }

@@ -8,11 +8,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use kv_proto::audit::AuditFilter;
-use kv_proto::auth::{AuthCall, AuthCommand, AuthError, ROOT};
-use kv_proto::keyring::KeyringCall;
+use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Privilege, ROOT};
+use kv_proto::keyring::{KeyringCall, KeyringCommand};
 use kv_proto::{
     ClusterCommand, Command, Delete, LeaseChange, LeaseCommand, LeaseId, LeaseQuery, LogCommand,
-    Operation, Principal, Put, RpcError, Span, Transaction, Write,
+    Operation, Principal, Put, RpcError, Setting, SettingsChange, Span, Transaction, Write,
 };
 
 use super::ranges::Ranges;
@@ -24,6 +24,7 @@ use crate::store::Store;
 pub enum Need<'a> {
     AnyUser,
     Root,
+    Privilege(Privilege),
     /// Read or watch the keys that a key and a range end select.
     Read(&'a [u8], &'a [u8]),
     Write(&'a Write<'a>),
@@ -89,10 +90,15 @@ impl Auth {
                 | AuthCall::Users
                 | AuthCall::Role(_)
                 | AuthCall::Roles
+                | AuthCall::Privileges(_)
+                | AuthCall::PreparePassword { .. }
+                | AuthCall::OwnedLeases { .. }
+                | AuthCall::LeaseHolders
                 | AuthCall::Audit(_),
             )
             | Need::AnyUser
             | Need::Root
+            | Need::Privilege(_)
             | Need::Read(..)
             | Need::Write(_)
             | Need::Lease(_) => false,
@@ -116,12 +122,15 @@ impl Auth {
             AuthCommand::AddUser { name, .. } => name == ROOT,
             AuthCommand::ProvideTokenKey(_)
             | AuthCommand::ResetRoot { .. }
+            | AuthCommand::ChangePassword(_)
             | AuthCommand::Keyring(_) => true,
             AuthCommand::Enable
             | AuthCommand::Disable
             | AuthCommand::AddRole { .. }
             | AuthCommand::GrantPermission { .. }
-            | AuthCommand::RevokePermission { .. } => false,
+            | AuthCommand::RevokePermission { .. }
+            | AuthCommand::GrantPrivilege { .. }
+            | AuthCommand::RevokePrivilege { .. } => false,
         }
     }
 
@@ -149,6 +158,7 @@ impl Auth {
                 auth: self,
                 id,
                 name: &rights.name,
+                serial: principal.certificate().map(|it| it.serial),
                 rights: self.permitted_keys(rights),
                 store,
                 writable_leases: RefCell::default(),
@@ -211,7 +221,10 @@ fn is_for_nodes(need: Need<'_>) -> bool {
         | AuthCommand::AddRole { .. }
         | AuthCommand::DeleteRole { .. }
         | AuthCommand::GrantPermission { .. }
-        | AuthCommand::RevokePermission { .. } => false,
+        | AuthCommand::RevokePermission { .. }
+        | AuthCommand::GrantPrivilege { .. }
+        | AuthCommand::RevokePrivilege { .. }
+        | AuthCommand::ChangePassword(_) => false,
     }
 }
 
@@ -220,6 +233,8 @@ struct PermissionCheck<'a> {
     auth: &'a Auth,
     id: u32,
     name: &'a str,
+    /// The serial number of the certificate with which the user has connected, unless it logged in.
+    serial: Option<u64>,
     rights: &'a PermittedKeys,
     /// The store with the leases. Without it, every check of a lease passes.
     store: Option<&'a Store>,
@@ -235,7 +250,25 @@ impl PermissionCheck<'_> {
             Need::AnyUser
             | Need::Command(LogCommand::Outcome(_))
             | Need::Lease(LeaseQuery::TimeToLive { keys: false, .. })
-            | Need::Auth(AuthCall::Status | AuthCall::Login(_)) => true,
+            | Need::Auth(
+                AuthCall::Status
+                | AuthCall::Login(_)
+                | AuthCall::PreparePassword { .. }
+                | AuthCall::OwnedLeases { .. }
+                | AuthCall::LeaseHolders,
+            ) => true,
+            Need::Privilege(privilege) => self.has(privilege),
+            Need::Command(LogCommand::Cluster(ClusterCommand::Settings(change))) => {
+                self.has(Privilege::Backup) && self.only_announces_backup(change)
+            }
+            Need::Auth(AuthCall::Keyring(KeyringCall::Renew)) => self.serial.is_some(),
+            Need::Command(LogCommand::Cluster(ClusterCommand::Auth(AuthCommand::Keyring(
+                KeyringCommand::Extend { serial, .. },
+            )))) => self.serial == Some(*serial),
+            // Admission has verified the signature, with a key that a replayed log does not have.
+            Need::Command(LogCommand::Cluster(ClusterCommand::Auth(
+                AuthCommand::ChangePassword(change),
+            ))) => change.name == name,
             Need::Read(key, range_end) => covers(read, key, range_end),
             Need::Write(write)
             | Need::Command(LogCommand::Write(write) | LogCommand::Identified(_, write)) => {
@@ -247,12 +280,14 @@ impl PermissionCheck<'_> {
                 read.cover(ALL_KEYS) || leases.all(|lease| self.covers_keys_of(read, lease))
             }
             Need::Auth(AuthCall::User(user)) => user == name,
-            Need::Auth(AuthCall::Role(role)) => {
-                self.auth.table.users.get(name).is_some_and(|user| user.roles.contains(role))
+            Need::Auth(AuthCall::Role(role) | AuthCall::Privileges(role)) => {
+                self.roles().any(|own| own == role)
             }
             Need::Auth(AuthCall::Audit(query)) => match &query.filter {
                 AuditFilter::Writers { key, .. } => covers(read, key, b""),
-                AuditFilter::Records { .. } | AuditFilter::Revisions(_) => false,
+                AuditFilter::Records { .. } | AuditFilter::Revisions(_) => {
+                    self.has(Privilege::Audit)
+                }
             },
             Need::Root
             | Need::Command(_)
@@ -261,6 +296,20 @@ impl PermissionCheck<'_> {
                 AuthCall::Hash(_) | AuthCall::Users | AuthCall::Roles | AuthCall::Keyring(_),
             ) => false,
         }
+    }
+
+    fn roles(&self) -> impl Iterator<Item = &String> {
+        self.auth.table.users.get(self.name).into_iter().flat_map(|user| &user.roles)
+    }
+
+    fn has(&self, privilege: Privilege) -> bool {
+        self.roles().flat_map(|role| self.auth.table.privileges_of(role)).any(|it| it == privilege)
+    }
+
+    /// An archiver may make the cluster keep its log, but not overrule root's `backup-max-age`.
+    fn only_announces_backup(&self, change: &SettingsChange) -> bool {
+        let set = self.store.and_then(|store| store.settings().get(Setting::BackupMaxAge));
+        set.is_none() && *change == SettingsChange::expecting_backup()
     }
 
     fn write(&self, write: &Write<'_>) -> bool {

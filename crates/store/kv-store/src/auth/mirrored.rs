@@ -4,7 +4,7 @@
 //! replaces only the names that the source has, or had at the last merge.
 //!
 //! Anyone can change the users of a source without authentication. Such a source has no say over
-//! who is root in a standby that has authentication or a CA.
+//! who is root, or has a privilege, in a standby that has authentication or a CA.
 
 use std::collections::BTreeSet;
 
@@ -81,15 +81,23 @@ impl Auth {
         Ok(table)
     }
 
-    /// Edits `source`, so that the merge neither adds, changes nor removes a user of the role root.
+    /// Edits `source`, so that the merge neither adds, changes nor removes a user who is root or
+    /// has a privilege.
     fn keep_administrators(&self, source: &mut Table, known: &MirroredNames) {
-        source.users.retain(|name, _| !self.is_root(name));
+        let table = self.table();
+        let administers =
+            |role: &String| role == ROOT || table.privileges_of(role).next().is_some();
+        let is_administrator = |name: &String| {
+            table.users.get(name).is_some_and(|it| it.roles.iter().any(administers))
+        };
+
+        source.users.retain(|name, _| !is_administrator(name));
         for user in source.users.values_mut() {
-            user.roles.remove(ROOT);
+            user.roles.retain(|role| !administers(role));
         }
 
-        for (name, user) in &self.table().users {
-            if known.users.contains(name) && self.is_root(name) {
+        for (name, user) in &table.users {
+            if known.users.contains(name) && is_administrator(name) {
                 source.users.insert(name.clone(), user.clone());
             }
         }
@@ -108,6 +116,7 @@ impl Table {
 
         self.users.retain(|name, _| keeps_user(name));
         self.roles.retain(|name, _| keeps_role(name));
+        self.privileges.retain(|(role, _)| keeps_role(role));
         for user in self.users.values_mut() {
             user.roles.retain(keeps_role);
         }

@@ -15,7 +15,9 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use kv_proto::auth::{AuthCommand, AuthError, CertifiedUser, Permission, ROOT, Right, Secret};
+use kv_proto::auth::{
+    AuthCommand, AuthError, CertifiedUser, Permission, Privilege, ROOT, Right, Secret,
+};
 use kv_proto::keyring::{Authority, Keyring};
 use kv_proto::{Principal, Proof, RpcError};
 
@@ -44,6 +46,8 @@ pub struct Auth {
     keyring: Keyring,
     /// Derived from the table, by user ID.
     rights: BTreeMap<u32, Rights>,
+    /// The number of users who are [tenants](Rights::is_tenant).
+    tenants: usize,
     certificates: Certificates,
     /// Derived from the keys and the certificates, because every request is checked against them.
     token_key_id: Option<u32>,
@@ -57,6 +61,8 @@ struct Rights {
     name: String,
     generation: u32,
     is_root: bool,
+    /// It is not root, and has a permission for some keys. So it may need leases and watches.
+    is_tenant: bool,
     /// Merged on first use, and shared by all users with the same roles. Otherwise, each change
     /// would take time and memory for the product of users and permissions.
     keys: Arc<OnceLock<PermittedKeys>>,
@@ -77,19 +83,24 @@ impl Auth {
     ) -> Self {
         let mut keys_by_roles = BTreeMap::new();
         let rights = table.users.iter().map(|(name, user)| {
+            let is_root = user.roles.contains(ROOT);
+            let mut permissions = user.roles.iter().filter_map(|it| table.roles.get(it)).flatten();
             let rights = Rights {
                 name: name.clone(),
                 generation: user.generation,
-                is_root: user.roles.contains(ROOT),
+                is_root,
+                is_tenant: !is_root && permissions.next().is_some(),
                 keys: Arc::clone(keys_by_roles.entry(&user.roles).or_default()),
             };
             (user.id, rights)
         });
+        let rights: BTreeMap<_, _> = rights.collect();
 
         let token_key_id = token_key.as_ref().map(token_key_id);
         let revoked = keyring.authorities.iter().flat_map(|it| &it.revoked);
         Self {
-            rights: rights.collect(),
+            tenants: rights.values().filter(|it| it.is_tenant).count(),
+            rights,
             token_key_id,
             authorities: keyring.authorities.iter().filter_map(Authority::number).collect(),
             revoked: revoked.chain(&certificates.revoked).copied().collect(),
@@ -154,6 +165,23 @@ impl Auth {
 
     pub(crate) fn is_root(&self, name: &str) -> bool {
         self.table.users.get(name).is_some_and(|user| user.roles.contains(ROOT))
+    }
+
+    /// Returns the name of the user with this ID, if it still exists.
+    pub fn name_by_id(&self, id: u32) -> Option<&str> {
+        self.rights.get(&id).map(|rights| &*rights.name)
+    }
+
+    /// Returns how many leases or watches a user may have, if it has `own`, and `free` are left.
+    ///
+    /// It leaves a quarter of what the others do not have. Root and a cluster's only tenant may
+    /// take all.
+    pub fn share(&self, user_id: u32, own: u64, free: u64) -> u64 {
+        let available = own.saturating_add(free);
+        let leaves_some = self.rights.get(&user_id).is_some_and(|user| {
+            self.is_enabled() && !user.is_root && self.tenants > usize::from(user.is_tenant)
+        });
+        if leaves_some { available - available / 4 } else { available }
     }
 
     /// Rejects a command that would succeed without the effect that its sender expects, or leave a
@@ -234,6 +262,13 @@ impl Auth {
     pub fn roles_of(&self, user: &str) -> Result<Vec<String>, AuthError> {
         let user = self.table.users.get(user).ok_or(AuthError::UserNotFound)?;
         Ok(user.roles.iter().cloned().collect())
+    }
+
+    /// Returns the privileges of a role. The role `root` has all.
+    pub fn privileges_of(&self, role: &str) -> Result<Vec<Privilege>, AuthError> {
+        self.table.roles.get(role).ok_or(AuthError::RoleNotFound)?;
+        let granted = || self.table.privileges_of(role).collect();
+        Ok(if role == ROOT { Privilege::ALL.into() } else { granted() })
     }
 
     /// Returns the permissions of a role, in key order.

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_proto::auth::{AuthCommand, AuthError, Permission, ROOT, Right, Secret};
+use kv_proto::auth::{
+    AuthCommand, AuthError, PasswordChange, Permission, Privilege, ROOT, Right, Secret,
+};
 
 use crate::codec::{Cursor, put_bytes, put_number};
 
@@ -18,6 +20,8 @@ pub(crate) struct Table {
     pub(super) users: BTreeMap<String, User>,
     /// The permissions of each role, in the order of their keys and ends.
     pub(super) roles: BTreeMap<String, Vec<Permission>>,
+    /// Each role with one of its privileges.
+    pub(super) privileges: BTreeSet<(String, Privilege)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +42,7 @@ impl Default for Table {
             last_user_id: 0,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            privileges: BTreeSet::new(),
         }
     }
 }
@@ -110,6 +115,7 @@ impl Table {
             C::AddRole { name } => _ = self.roles.insert(name.clone(), Vec::new()),
             C::DeleteRole { name } => {
                 self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
+                self.privileges.retain(|(role, _)| role != name);
                 for user in self.users.values_mut() {
                     user.roles.remove(name);
                 }
@@ -125,6 +131,23 @@ impl Table {
                 let granted = self.role(role)?;
                 let place = find(granted, key, range_end);
                 granted.remove(place.map_err(|_| AuthError::PermissionNotGranted)?);
+            }
+            C::GrantPrivilege { role, privilege } => {
+                self.role(role)?;
+                self.privileges.insert((role.clone(), *privilege));
+            }
+            C::RevokePrivilege { role, privilege } => {
+                self.role(role)?;
+                let granted = self.privileges.take(&(role.clone(), *privilege));
+                granted.ok_or(AuthError::PrivilegeNotGranted)?;
+            }
+            C::ChangePassword(PasswordChange { name, generation, hash, .. }) => {
+                let user = self.user(name)?;
+                // Root may have set another password meanwhile, to lock a thief out.
+                if user.generation != *generation {
+                    return Err(AuthError::LoginFailed);
+                }
+                user.set_hash(hash);
             }
             C::ProvideTokenKey(_) | C::Keyring(_) => {}
         }
@@ -143,6 +166,11 @@ impl Table {
         }
         self.changes += 1;
         self.change(&AuthCommand::Enable)
+    }
+
+    pub(super) fn privileges_of(&self, role: &str) -> impl Iterator<Item = Privilege> {
+        let is_granted = |it: &Privilege| self.privileges.contains(&(role.to_owned(), *it));
+        Privilege::ALL.into_iter().filter(is_granted)
     }
 
     pub(super) fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {
@@ -181,6 +209,12 @@ impl Table {
                 put_bytes(range_end, out);
             }
         }
+
+        // Without privileges, the table has the format and the digest of feature level 9.
+        for (role, privilege) in &self.privileges {
+            put_bytes(role.as_bytes(), out);
+            out.push(*privilege as u8);
+        }
         std::mem::take(out)
     }
 
@@ -204,15 +238,21 @@ impl Table {
             Some(Permission::new(right, cursor.bytes()?, cursor.bytes()?))
         };
 
-        let table = Self {
+        let mut table = Self {
             is_enabled: cursor.byte()? != 0,
             revision: cursor.number()?,
             changes: cursor.number()?,
             last_user_id: cursor.number_u32()?,
             users: list(cursor, user)?,
             roles: list(cursor, |cursor| Some((text(cursor)?, list(cursor, permission)?)))?,
+            privileges: BTreeSet::new(),
         };
-        cursor.is_empty().then_some(table)
+
+        while !cursor.is_empty() {
+            let role = text(cursor)?;
+            table.privileges.insert((role, *Privilege::ALL.get(usize::from(cursor.byte()?))?));
+        }
+        Some(table)
     }
 }
 

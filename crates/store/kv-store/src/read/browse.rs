@@ -103,6 +103,11 @@ impl<'a> Browser<'a> {
         }))
     }
 
+    /// Returns the name of the user who has granted a lease.
+    pub fn owner_of(self, lease: LeaseId) -> Option<&'a str> {
+        self.store.owner_of_lease(self.principal, lease)
+    }
+
     /// Returns the keys of a lease, in order.
     pub fn keys_of(self, lease: LeaseId) -> impl Iterator<Item = KeySummary<'a>> {
         self.store.keys_of_lease(lease, b"").flat_map(move |key| self.keys(Span::One(key)))

@@ -22,6 +22,8 @@ pub(crate) struct TimedTables {
     pub(crate) leases: Leases,
     /// The user that granted each lease, if authentication was enabled.
     pub(crate) granters: BTreeMap<LeaseId, u32>,
+    /// The number of leases of each user in `granters`.
+    pub(crate) leases_by_user: BTreeMap<u32, u64>,
     pub(crate) outcomes: Outcomes,
     /// The parts of the changes that a standby has received but not applied, by their numbers.
     pub(crate) staged: BTreeMap<u32, Bytes>,
@@ -226,9 +228,13 @@ impl TimedTables {
             TableChange::Lease(id, lease) => self.leases.set(id, lease),
             TableChange::LeaseEnded(id) => {
                 self.leases.remove(id);
-                self.granters.remove(&id);
+                self.remove_granter(id);
             }
-            TableChange::Granter { lease, user } => _ = self.granters.insert(lease, user),
+            TableChange::Granter { lease, user } => {
+                self.remove_granter(lease);
+                self.granters.insert(lease, user);
+                *self.leases_by_user.entry(user).or_default() += 1;
+            }
             TableChange::Owner { client, user } => self.outcomes.set_owner(client, user),
             TableChange::Staged(part, bytes) => _ = self.staged.insert(part, bytes),
             TableChange::StagedCleared => self.staged.clear(),
@@ -244,6 +250,14 @@ impl TimedTables {
                 self.outcomes.forget(until);
                 self.outcomes.set_forgotten_until(forgotten_until);
             }
+        }
+    }
+
+    fn remove_granter(&mut self, lease: LeaseId) {
+        let Some(user) = self.granters.remove(&lease) else { return };
+        match self.leases_by_user.get_mut(&user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.leases_by_user.remove(&user),
         }
     }
 

@@ -60,7 +60,41 @@ impl Run<'_> {
 
         self.restart(2, released, &[]);
         self.check("n2 runs the release again", current, 3)?;
-        self.revoke_released_certificate(current)
+        self.check_level_is_held(current)?;
+        self.revoke_released_certificate(current)?;
+
+        self.restart(2, current, &[]);
+        self.raise_level(current)
+    }
+
+    /// Checks that each node rejects what needs feature level 10, and still lists roles and leases.
+    fn check_level_is_held(&self, current: &Programs) -> Result<(), Failure> {
+        for address in self.cluster.endpoints() {
+            let root = self.cli(current).with("--endpoints", &address);
+            let root = root.with("--credentials", self.directory.join("n1/credentials"));
+
+            expect_rejection(&root, "role grant-privilege app audit", "older release")?;
+            root.run("role get app")?;
+            root.run("-o json lease list")?;
+        }
+        println!("privileges are rejected while n2 runs the release");
+        Ok(())
+    }
+
+    /// Checks that only root ends the way back to the release.
+    fn raise_level(&self, current: &Programs) -> Result<(), Failure> {
+        let with = |dir: &str| self.cli(current).with("--credentials", self.directory.join(dir));
+        let root = with("n1/credentials");
+        let certificate = self.directory.join("later");
+        root.wait_for(&format!("cert client app --out {}", certificate.display()), |_| true);
+
+        expect_rejection(&with("later"), "cert renew", "feature level 10")?;
+        root.wait_for("role grant-privilege app audit", |_| true);
+        with("later").run("cert renew")?;
+        with("later").run("audit --limit 1")?;
+
+        println!("root has raised the feature level, and a holder renews its certificate");
+        Ok(())
     }
 
     fn revoke_released_certificate(&self, current: &Programs) -> Result<(), Failure> {
@@ -170,5 +204,12 @@ impl Run<'_> {
                 other => return Err(Failure::new(format!("a revoked certificate: {other:?}"))),
             }
         }
+    }
+}
+
+fn expect_rejection(cli: &Cli, words: &str, reason: &str) -> Result<(), Failure> {
+    match cli.run(words) {
+        Err(failure) if failure.to_string().contains(reason) => Ok(()),
+        other => Err(Failure::new(format!("'{words}' must fail with '{reason}': {other:?}"))),
     }
 }

@@ -5,21 +5,20 @@
 //! After a restore, the archiver follows the new cluster as soon as that serves most endpoints.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kv_client::kv_proto::auth::{AuthCall, AuthReply};
 use kv_client::kv_proto::log_feed::{LogCall, LogReply};
-use kv_client::kv_proto::{AdminReply, ExitCode, Header, Rpc, RpcReply, Setting};
+use kv_client::kv_proto::{AdminReply, ExitCode, Header, Rpc, RpcReply, Setting, SettingsChange};
 use kv_client::{Client, Config, Connection, ConnectionError, Credentials, Deadline};
 use kv_connect::{ConnectArgs, logins};
 use log::{info, warn};
 
+use super::endpoints_file;
 use super::login::Login;
 use crate::failure::Failure;
-
-/// The `backup-max-age` that an archiver sets if the cluster has none.
-const MAX_AGE: Duration = Duration::from_mins(10);
 
 /// A member that does not respond must not delay the others for long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Cluster {
     /// The endpoints that the operator has named.
     given: Vec<String>,
+    /// The file in a directory of credentials that has named them.
+    endpoints_file: Option<PathBuf>,
     login: Arc<Login>,
     known: Arc<Mutex<Known>>,
     /// How many of the best addresses this handle tries last.
@@ -49,6 +50,7 @@ impl Cluster {
         let given = args.endpoints()?;
         Ok(Self {
             given,
+            endpoints_file: args.endpoints_file.clone(),
             login: Login::new(args, CONNECT_TIMEOUT)?.into(),
             known: Arc::default(),
             skipped: 0,
@@ -145,11 +147,10 @@ impl Cluster {
                      its log for it: run 'kv-cli config set backup-max-age 10m'"
                 );
             } else if set.get(Setting::BackupMaxAge).is_none() {
-                let change = [(Setting::BackupMaxAge, MAX_AGE.as_millis().try_into().ok())];
-                client
-                    .change_settings(change.into_iter().collect())
-                    .map_err(|it| of_client(&it))?;
-                let age = units::duration_text(MAX_AGE);
+                let change = SettingsChange::expecting_backup();
+                client.change_settings(change).map_err(|it| of_client(&it))?;
+                let age = Duration::from_millis(SettingsChange::BACKUP_MAX_AGE_MILLIS);
+                let age = units::duration_text(age);
                 info!("set backup-max-age to {age}: the cluster reports an older backup as stale");
             }
             Ok(())
@@ -226,7 +227,14 @@ impl Cluster {
             // A node without a leader may not know the addresses of the others.
             let is_informed = status.node.leader.is_some() || known.members.is_empty();
             if is_informed && connection.timeline() == known.timeline {
-                known.members = members.collect();
+                let before = std::mem::replace(&mut known.members, members.collect());
+                // Only the members of a node with a leader are current.
+                if let Some(file) = &self.endpoints_file
+                    && status.node.leader.is_some()
+                    && before != known.members
+                {
+                    endpoints_file::follow(file, &before, &known.members);
+                }
             }
         }
         Ok(())
@@ -306,6 +314,6 @@ pub(super) fn of_client(error: &kv_client::Error) -> Failure {
 }
 
 fn denied(why: &str) -> Failure {
-    let remedy = "check the credentials: an archiver needs the role root";
+    let remedy = "check the credentials: an archiver needs a role with the privilege backup";
     Failure::new(ExitCode::NotPermitted, format!("{why}; {remedy}"))
 }

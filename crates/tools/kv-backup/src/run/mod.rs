@@ -17,6 +17,7 @@
 //! A *timeline* is an ID that tells separately created clusters apart, even with the same members.
 
 mod cluster;
+mod endpoints_file;
 mod follower;
 mod full;
 mod health;

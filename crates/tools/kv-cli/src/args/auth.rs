@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kv_client::kv_proto::auth::Privilege;
 use units::whole;
 
 use crate::args::selection::Selection;
@@ -71,12 +72,15 @@ pub(crate) enum UserAction {
         /// The name of the user
         name: String,
     },
-    /// Change a user's password, which ends its logins
+    /// Change a user's password, which ends its logins. Without NAME, change your own
     Passwd {
-        /// The name of the user
-        name: String,
+        /// The name of the user, for root. It needs no current password
+        name: Option<String>,
         #[command(flatten)]
         password: NewPassword,
+        /// Read your current password from the first line of this file
+        #[arg(long, value_name = "FILE", conflicts_with = "name")]
+        current_password_file: Option<PathBuf>,
     },
     /// Give a role to a user
     #[command(alias = "grant-role")]
@@ -121,7 +125,7 @@ pub(crate) enum RoleAction {
     /// List all roles
     #[command(alias = "ls")]
     List,
-    /// List the permissions of a role
+    /// List the permissions and privileges of a role
     Get {
         /// The name of the role
         name: String,
@@ -145,6 +149,40 @@ pub(crate) enum RoleAction {
         #[command(flatten)]
         keys: PermittedKeys,
     },
+    /// Let a role take backups, or read the audit log
+    GrantPrivilege {
+        /// The name of the role
+        name: String,
+        /// The privilege
+        #[arg(value_enum)]
+        privilege: PrivilegeName,
+    },
+    /// Take a privilege from a role
+    RevokePrivilege {
+        /// The name of the role
+        name: String,
+        /// The privilege
+        #[arg(value_enum)]
+        privilege: PrivilegeName,
+    },
+}
+
+/// What a privilege allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PrivilegeName {
+    /// Save snapshots and run kv-backup, which read all keys and the hashes of passwords
+    Backup,
+    /// Read the audit log
+    Audit,
+}
+
+impl From<PrivilegeName> for Privilege {
+    fn from(name: PrivilegeName) -> Self {
+        match name {
+            PrivilegeName::Backup => Self::Backup,
+            PrivilegeName::Audit => Self::Audit,
+        }
+    }
 }
 
 /// The keys of a permission.

@@ -258,7 +258,7 @@ pub(crate) enum CertAction {
     /// exit code is 3 if it is unfit for the use in --as. Without --as or --host, one use that it
     /// is fit for is enough.
     Check(CertCheckArgs),
-    /// Issue a certificate for a user of a secure cluster, valid for a year
+    /// Issue a certificate for a user of a secure cluster
     ///
     /// This writes a directory for --credentials, with the files ca.crt, client.pem (the
     /// certificate and its key) and endpoints. Earlier certificates of the user stay valid.
@@ -269,7 +269,16 @@ pub(crate) enum CertAction {
         #[arg(long, value_name = "DIR", value_parser = flags::NewPath::Directory.parser())]
         #[arg(value_hint = clap::ValueHint::DirPath)]
         out: Option<PathBuf>,
+        /// How long this and all later certificates of the user are valid: 1h to 365d [default:
+        /// the last choice, or 365d]
+        #[arg(long, value_name = "DURATION", value_parser = units::duration)]
+        valid_for: Option<std::time::Duration>,
     },
+    /// Renew the certificate in --credentials, and update the addresses of the members there
+    ///
+    /// This needs no role, only the certificate itself. The successor has a new key, and the
+    /// lifetime that root has chosen. Revoking a certificate also revokes its renewals.
+    Renew,
     /// List the certificates of users, with the one that expires next at the top
     List,
     /// Revoke one certificate, or all that a user has so far
@@ -637,8 +646,11 @@ pub(crate) enum LeaseAction {
     /// Revoke a lease, and print how many keys were deleted with it
     Revoke {
         /// The lease ID
-        #[arg(value_parser = lease_id)]
-        id: LeaseId,
+        #[arg(value_parser = lease_id, required_unless_present = "all_of")]
+        id: Option<LeaseId>,
+        /// Revoke every lease that this user has granted (omit ID)
+        #[arg(long, value_name = "USER", conflicts_with = "id")]
+        all_of: Option<String>,
         /// List the keys that would be deleted, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -662,7 +674,7 @@ pub(crate) enum LeaseAction {
         #[arg(long)]
         keys: bool,
     },
-    /// List the IDs of all leases
+    /// List the IDs of all leases. A terminal, a table and JSON also show their owners
     #[command(alias = "ls")]
     List,
 }

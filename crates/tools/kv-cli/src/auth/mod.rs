@@ -48,6 +48,16 @@ pub(crate) fn login(
     output::result(out, format, &format!("logged in as {}", shown(&user)), &json!({ "user": user }))
 }
 
+/// Takes the rejection by a node of an earlier release for an empty result.
+pub(crate) fn or_none<T: Default>(result: Result<T, kv_client::Error>) -> Result<T, Failure> {
+    match result {
+        Err(error) if matches!(error.rpc_error(), Some(RpcError::LevelMissing(_))) => {
+            Ok(T::default())
+        }
+        result => Ok(result?),
+    }
+}
+
 /// Saves the successor of a saved token, so that a login lasts as long as it is used.
 pub(crate) fn save_renewed(config: &Config) {
     if let Some(Credentials::Token(old)) = &config.credentials
@@ -127,7 +137,7 @@ fn is_auth_error(error: &kv_client::Error, expected: AuthError) -> bool {
 }
 
 /// Returns a name as a terminal may show it.
-fn shown(name: &str) -> String {
+pub(crate) fn shown(name: &str) -> String {
     escape::cell(name.as_bytes())
 }
 

@@ -6,8 +6,8 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use etcd_migrate::Access;
-use kv_client::Credentials;
 use kv_client::kv_proto::auth::{AuthError, MAX_PASSWORD_BYTES, Secret};
+use kv_client::{Client, Credentials};
 use kv_connect::password::{self, LoginArgs, first_line};
 
 use super::shown;
@@ -51,6 +51,16 @@ fn for_etcd(user: &str, file: Option<&Path>) -> Result<(String, String), Failure
         _ => prompt(&format!("Password for {} in etcd: ", shown(user)), "--etcd-password-file")?,
     };
     Ok((user.into(), password))
+}
+
+/// Returns the password with which the client logs in, or else reads it.
+pub(super) fn current(user: &str, file: Option<&Path>, client: &Client) -> Result<Secret, Failure> {
+    let text = match (file, client.config().credentials) {
+        (Some(file), _) => from_file(file)?,
+        (None, Some(Credentials::Password { password, .. })) => return Ok(password),
+        _ => prompt(&format!("Current password for {}: ", shown(user)), "--current-password-file")?,
+    };
+    Ok(text.into())
 }
 
 /// Reads a new password from a file or a pipe, or else asks for it twice.

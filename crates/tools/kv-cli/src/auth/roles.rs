@@ -6,11 +6,11 @@ use std::os::unix::ffi::OsStrExt;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kv_client::Client;
-use kv_client::kv_proto::auth::{AuthCommand, Permission, ROOT, Right};
+use kv_client::kv_proto::auth::{AuthCommand, Permission, Privilege, ROOT, Right};
 use kv_client::kv_proto::{Range, prefix_end};
 use serde_json::{Map, Value, json};
 
-use super::{print_names, shown};
+use super::{or_none, print_names, shown};
 use crate::args::auth::{Access, PermittedKeys, RoleAction};
 use crate::escape::for_shell;
 use crate::failure::Failure;
@@ -24,14 +24,19 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (change, name, outcome) = match action {
         RoleAction::List => return print_names(out, format, "role", &client.roles()?),
-        RoleAction::Get { name } => return list(&client.permissions_of(&name)?, format, out),
+        RoleAction::Get { name } => return list(&name, client, format, out),
         RoleAction::Add { name } => {
             (AuthCommand::AddRole { name: name.clone() }, name, "was added".to_owned())
         }
         RoleAction::Delete { name } => {
             (AuthCommand::DeleteRole { name: name.clone() }, name, "was deleted".to_owned())
         }
-        RoleAction::Grant { name, .. } | RoleAction::Revoke { name, .. } if name == ROOT => {
+        RoleAction::Grant { name, .. }
+        | RoleAction::Revoke { name, .. }
+        | RoleAction::GrantPrivilege { name, .. }
+        | RoleAction::RevokePrivilege { name, .. }
+            if name == ROOT =>
+        {
             return Err(Failure::Usage("the role root always has every permission".into()));
         }
         // An unset variable in a script must not open the store.
@@ -57,6 +62,16 @@ pub(crate) fn run(
             let text = format!("has lost its permission for {}", describe_keys(&key, &range_end));
             (AuthCommand::RevokePermission { role: name.clone(), key, range_end }, name, text)
         }
+        RoleAction::GrantPrivilege { name, privilege } => {
+            let privilege = Privilege::from(privilege);
+            let text = format!("has the privilege {}", privilege.name());
+            (AuthCommand::GrantPrivilege { role: name.clone(), privilege }, name, text)
+        }
+        RoleAction::RevokePrivilege { name, privilege } => {
+            let privilege = Privilege::from(privilege);
+            let text = format!("has lost the privilege {}", privilege.name());
+            (AuthCommand::RevokePrivilege { role: name.clone(), privilege }, name, text)
+        }
     };
 
     client.change_auth(change).map_err(Failure::Write)?;
@@ -73,16 +88,27 @@ fn range_of(keys: &PermittedKeys) -> Result<Range, Failure> {
     }
 }
 
-fn list(permissions: &[Permission], format: Format, out: &mut impl Write) -> Result<(), Failure> {
+fn list(
+    role: &str,
+    client: &mut Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let permissions = client.permissions_of(role)?;
+    // Those of root go without saying.
+    let privileges = if role == ROOT { Vec::new() } else { or_none(client.privileges_of(role))? };
+
     if format == Format::Json {
-        let objects: Vec<_> = permissions.iter().map(to_json).collect();
-        return written(output::json(out, &objects));
+        let objects = permissions.iter().map(|it| Value::from(to_json(it)));
+        let privileges = privileges.iter().map(|it| json!({ "privilege": it.name() }));
+        return written(output::json(out, &objects.chain(privileges).collect::<Vec<_>>()));
     }
 
     let rows = permissions.iter().map(|permission| {
         [access(permission).to_owned(), describe_keys(&permission.key, &permission.range_end)]
     });
-    written(output::rows(out, format, ["access", "keys"], rows))
+    let privileges = privileges.iter().map(|it| ["privilege".to_owned(), it.name().to_owned()]);
+    written(output::rows(out, format, ["access", "keys"], rows.chain(privileges)))
 }
 
 fn access(permission: &Permission) -> &'static str {

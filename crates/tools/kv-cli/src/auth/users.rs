@@ -45,10 +45,19 @@ pub(crate) fn run(
             grant_initial_roles(&name, roles, client)?;
             (name, "was added".to_owned())
         }
-        UserAction::Passwd { name, password } => {
+        UserAction::Passwd { name: Some(name), password, .. } => {
             let password = password::new(&name, &password, input)?;
             client.set_password(&name, password).map_err(Failure::Write)?;
             (name, "has a new password".to_owned())
+        }
+        UserAction::Passwd { name: None, password, current_password_file } => {
+            let why = "you are not logged in: log in, or name the user whose password changes";
+            let name = client.auth_status()?.user.ok_or_else(|| Failure::Usage(why.into()))?;
+
+            let current = password::current(&name, current_password_file.as_deref(), client)?;
+            let password = password::new(&name, &password, input)?;
+            client.change_password(current, password).map_err(Failure::Write)?;
+            (name, "has a new password: log in again".to_owned())
         }
         UserAction::Delete { name } => {
             change(AuthCommand::DeleteUser { name: name.clone() })?;

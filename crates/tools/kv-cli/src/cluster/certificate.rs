@@ -25,7 +25,10 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let report = match action {
         CertAction::Check(args) => return check(args, files, format, out),
-        CertAction::Client { name, out } => keyring::issue(name, out.as_deref(), client),
+        CertAction::Client { name, out, valid_for } => {
+            keyring::issue(name, out.as_deref(), *valid_for, client)
+        }
+        CertAction::Renew => return keyring::renew(files, client)?.print(format, out),
         CertAction::List => return keyring::list(client, format, out),
         CertAction::Revoke { certificate: Some(which), force, .. } => {
             keyring::revoke(which, *force, client)

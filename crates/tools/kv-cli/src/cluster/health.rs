@@ -52,6 +52,11 @@ pub(super) fn add_configuration(client: &Client, observation: &mut Observation) 
         };
         details.settings = if has_quorum { settings_of(id, address, &config) } else { None };
     }
+
+    // The limits are reported without it, also by nodes of an earlier release.
+    if has_quorum && let Ok(mut client) = Client::with_config(client.endpoints().all(), config) {
+        observation.lease_holders = client.lease_holders().unwrap_or_default();
+    }
 }
 
 /// Returns whether the cluster completes a linearizable read, which needs a quorum.

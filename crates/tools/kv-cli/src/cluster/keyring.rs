@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use durable_fs::{AtomicWrite, path_error};
 use kv_client::kv_proto::certificates::{ListedCertificate, RENEWAL_WARNING_SECONDS};
-use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStage, KeyringStatus};
+use kv_client::kv_proto::keyring::{KeyringCommand, KeyringStage, KeyringStatus, UserCertificate};
 use kv_client::kv_proto::{Member, RpcError};
 use kv_client::{Client, tls};
 use kv_connect::tls::{CA_FILE, ENDPOINTS_FILE, IDENTITY_FILE, TlsArgs};
@@ -64,6 +64,7 @@ pub(super) fn explain_denial(failure: Failure) -> Failure {
 pub(super) fn issue(
     user: &str,
     dir: Option<&Path>,
+    lifetime: Option<Duration>,
     client: &mut Client,
 ) -> Result<KeyringOutput, Failure> {
     let is_plain = !user.contains('/') && !user.starts_with('.');
@@ -71,16 +72,13 @@ pub(super) fn issue(
         Failure::Usage(format!("{user:?} is no name for a directory: specify one with --out"))
     })?;
 
-    let issued = client.issue_certificate(user)?;
-    let endpoints = endpoints_for(&dir.join(ENDPOINTS_FILE), client)?;
-    let files = [
-        (ENDPOINTS_FILE, &*(endpoints.join(",") + "\n")),
-        (CA_FILE, &issued.authorities),
-        (IDENTITY_FILE, issued.identity.expose()),
-    ];
+    let issued = match lifetime {
+        Some(lifetime) => client.issue_certificate_for(user, lifetime)?,
+        None => client.issue_certificate(user)?,
+    };
 
     let is_new = !dir.exists();
-    write_private(dir, &files).map_err(|why| Failure::Usage(why.to_string()))?;
+    write_credentials(dir, &issued, client)?;
     if is_new && rustix::process::geteuid().is_root() {
         output::warn(&format!(
             "only root can read the files; if another user needs them, run: sudo chown -R USER: {}",
@@ -93,6 +91,38 @@ pub(super) fn issue(
     let dir = dir.display().to_string();
     let text = format!("issued the certificate {serial}; use it with: kv-cli --credentials {word}");
     Ok(KeyringOutput { text, json: json!({ "user": user, "serial": serial, "directory": dir }) })
+}
+
+/// Replaces the certificate in a directory of credentials with its successor.
+pub(super) fn renew(files: &TlsArgs, client: &Client) -> Result<KeyringOutput, Failure> {
+    let dir = files.credentials.as_deref().filter(|dir| files.presents(&dir.join(IDENTITY_FILE)));
+    let why = "name the directory of the certificate with --credentials, and omit --cert";
+    let dir = dir.ok_or_else(|| Failure::Usage(why.into()))?;
+
+    // A saved login would take the place of the certificate.
+    let mut config = client.config();
+    config.credentials = None;
+    let mut holder = Client::with_config(client.endpoints().all(), config)?;
+
+    let renewed = holder.renew_certificate()?;
+    write_credentials(dir, &renewed, &holder)?;
+
+    let serial = serial_text(renewed.serial);
+    let text = format!("renewed the certificate {serial}");
+    Ok(KeyringOutput {
+        text,
+        json: json!({ "serial": serial, "directory": dir.display().to_string() }),
+    })
+}
+
+fn write_credentials(dir: &Path, issued: &UserCertificate, client: &Client) -> Result<(), Failure> {
+    let endpoints = endpoints_for(&dir.join(ENDPOINTS_FILE), client)?;
+    let files = [
+        (ENDPOINTS_FILE, &*(endpoints.join(",") + "\n")),
+        (CA_FILE, &issued.authorities),
+        (IDENTITY_FILE, issued.identity.expose()),
+    ];
+    write_private(dir, &files).map_err(|why| Failure::Usage(why.to_string()))
 }
 
 /// Returns the URLs to list in `file`, and tells the user if that list needs additions.

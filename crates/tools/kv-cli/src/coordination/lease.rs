@@ -1,6 +1,9 @@
 //! `lease`: grants, renews, inspects and revokes leases.
 
-use std::io::Write;
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use kv_client::kv_proto::{EventKind, LeaseCommand, LeaseId, LeaseQuery, LeaseReply, RpcError};
@@ -9,6 +12,7 @@ use serde::Serialize;
 
 use crate::args::commands::LeaseAction;
 use crate::args::invocation::Invocation;
+use crate::auth::{or_none, shown};
 use crate::escape;
 use crate::failure::Failure;
 use crate::interrupt;
@@ -23,6 +27,10 @@ const RENEWALS_PER_TTL: u32 = 3;
 
 /// Interval at which `keep-alive` notices Ctrl-C at the prompt.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// `revoke --all-of` uses at most this many connections, each for at least this many leases.
+const CONCURRENT_REVOCATIONS: usize = 32;
+const MIN_REVOCATIONS: usize = 100;
 
 /// How long `keep-alive` runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,8 +55,18 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match *action {
         LeaseAction::Grant { ttl, id } => grant(id, ttl, client, format, out),
-        LeaseAction::Revoke { id, dry_run: true } => preview_revoke(id, client, format, out),
-        LeaseAction::Revoke { id, .. } => revoke(id, client, format, invocation, out),
+        LeaseAction::Revoke { id: Some(id), dry_run: true, .. } => {
+            preview_revoke(&[id], client, format, out)
+        }
+        LeaseAction::Revoke { id: Some(id), .. } => revoke(id, client, format, invocation, out),
+        LeaseAction::Revoke { ref all_of, dry_run, .. } => {
+            let ids = leases_of(all_of.as_deref().unwrap_or_default(), client)?;
+            if dry_run {
+                preview_revoke(&ids, client, format, out)
+            } else {
+                revoke_all(&ids, client, format, out)
+            }
+        }
         LeaseAction::KeepAlive { id, once } => {
             let renewal = if once { Renewal::Once } else { Renewal::UntilInterrupted };
             keep_alive(id, renewal, client, format, out)
@@ -105,23 +123,78 @@ fn revoke(
     Ok(())
 }
 
+/// Returns the leases that a user has granted.
+fn leases_of(user: &str, client: &mut Client) -> Result<Vec<LeaseId>, Failure> {
+    // Otherwise a mistyped name, or one that the caller may not see, would seem to have none.
+    client.roles_of(user)?;
+
+    let owners = client.lease_owners()?.into_iter();
+    Ok(owners.filter(|(_, owner)| owner == user).map(|(id, _)| id).collect())
+}
+
+fn revoke_all(
+    ids: &[LeaseId],
+    client: &Client,
+    format: Format,
+    out: &mut impl Write,
+) -> Result<(), Failure> {
+    let endpoints = client.endpoints().all();
+    let config = client.config();
+    let revoke_part = |ids: &[LeaseId]| {
+        let mut client = Client::with_config(endpoints, config.clone())?;
+        ids.iter().map(|&id| deleted_by_revoking(id, &mut client)).sum::<Result<u64, _>>()
+    };
+
+    // Concurrent writes share their syncs.
+    let parts = ids.chunks(ids.len().div_ceil(CONCURRENT_REVOCATIONS).max(MIN_REVOCATIONS));
+    let deleted = thread::scope(|scope| {
+        let threads: Vec<_> = parts.map(|ids| scope.spawn(|| revoke_part(ids))).collect();
+        let results =
+            threads.into_iter().map(|it| it.join().unwrap_or_else(|it| resume_unwind(it)));
+        results.sum::<Result<u64, _>>()
+    });
+
+    let advice = "some leases may be revoked already: repeat the command";
+    let deleted = deleted.map_err(|error| Failure::Write(error).with_advice(advice))?;
+    output::note(&format!("leases revoked: {}", ids.len()));
+    output::result(out, format, &deleted.to_string(), &Revoked { deleted })
+}
+
+/// Revokes a lease that may have expired, and returns the number of its keys.
+fn deleted_by_revoking(id: LeaseId, client: &mut Client) -> Result<u64, kv_client::Error> {
+    match client.change_leases(&LeaseCommand::Revoke { id }).map(|response| response.reply) {
+        Ok(LeaseReply::Revoked { deleted }) => Ok(deleted),
+        Err(error) if !matches!(error.rpc_error(), Some(RpcError::LeaseNotFound { .. })) => {
+            Err(error)
+        }
+        _ => Ok(0),
+    }
+}
+
 fn preview_revoke(
-    id: LeaseId,
+    ids: &[LeaseId],
     client: &mut Client,
     format: Format,
     out: &mut impl Write,
 ) -> Result<(), Failure> {
-    let reply = client.query_leases(LeaseQuery::TimeToLive { id, keys: true })?.reply;
-    let LeaseReply::Remaining { keys, more, .. } = reply else {
-        return Err(kv_client::Error::from(RpcError::LeaseNotFound { lease: id }).into());
-    };
-
     let mut preview = Preview::default();
-    for key in &keys {
-        preview.add(EventKind::Delete, key);
+    let mut has_more = false;
+    for &id in ids {
+        match client.query_leases(LeaseQuery::TimeToLive { id, keys: true })?.reply {
+            LeaseReply::Remaining { keys, more, .. } => {
+                for key in &keys {
+                    preview.add(EventKind::Delete, key);
+                }
+                has_more |= more;
+            }
+            // One of many may expire meanwhile.
+            _ if ids.len() > 1 => {}
+            _ => return Err(kv_client::Error::from(RpcError::LeaseNotFound { lease: id }).into()),
+        }
     }
+
     preview.print(format, out)?;
-    expect_all_keys(more)
+    expect_all_keys(has_more)
 }
 
 /// Fails if the size of a response has ended the list of a lease's keys.
@@ -239,12 +312,19 @@ fn list(client: &mut Client, format: Format, out: &mut impl Write) -> Result<(),
         }
     }
 
-    let ids: Vec<_> = all.iter().map(LeaseId::to_string).collect();
-    written(match format {
-        Format::Json => output::json(out, &Leases { leases: ids }),
-        Format::Text | Format::Table => {
-            output::rows(out, format, ["lease"], ids.into_iter().map(|id| [id]))
-        }
+    // A script gets one ID in each line.
+    let ids = all.iter().map(LeaseId::to_string);
+    let shows_owners = format != Format::Text || io::stdout().is_terminal();
+    let owners = if shows_owners { or_none(client.lease_owners())? } else { BTreeMap::new() };
+
+    written(if format == Format::Json {
+        let owners = owners.into_iter().map(|(id, owner)| (id.to_string(), owner)).collect();
+        output::json(out, &Leases { leases: ids.collect(), owners })
+    } else if owners.is_empty() {
+        output::rows(out, format, ["lease"], ids.map(|id| [id]))
+    } else {
+        let names = all.iter().map(|id| owners.get(id).map_or_default(|it| shown(it)));
+        output::rows(out, format, ["lease", "owner"], ids.zip(names).map(Into::into))
     })
 }
 
@@ -282,4 +362,6 @@ struct JsonKey {
 #[derive(Serialize)]
 struct Leases {
     leases: Vec<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    owners: BTreeMap<String, String>,
 }

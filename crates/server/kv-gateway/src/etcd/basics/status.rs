@@ -178,6 +178,7 @@ impl From<AuthError> for Status {
             | E::NoAuthority
             | E::InvalidJoinToken
             | E::Unconfirmed
+            | E::PrivilegeNotGranted
             | E::TooManyRevoked => {
                 return Self::with_text(InvalidArgument, format!("etcdserver: {error}"));
             }

@@ -12,6 +12,8 @@ use kv_http2::Body;
 use kv_node::request_memory::SMALL_REQUEST_BYTES;
 use prost::Message;
 
+use kv_node::admission::Action;
+
 use crate::etcd::basics::format::Format;
 use crate::etcd::basics::meters::Metered;
 use crate::etcd::basics::paths::{
@@ -262,7 +264,7 @@ impl<N: Node> Etcd<N> {
             Box::pin(self.await_cluster_id()).await?;
         }
         if path == SNAPSHOT {
-            Box::pin(self.administer("backup")).await?;
+            Box::pin(self.administer(Action::Backup, "backup")).await?;
         }
 
         // The futures are boxed, so that each stream has only the memory of its own method.

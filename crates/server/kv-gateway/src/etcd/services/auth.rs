@@ -174,9 +174,13 @@ impl<N: Node> Etcd<N> {
         }
     }
 
-    /// As [`authorize`](Self::authorize) for root, and records the operation in the audit log.
-    pub(crate) async fn administer(&self, name: &'static str) -> std::result::Result<(), RpcError> {
-        self.authorize(Action::Administer, Freshness::Required).await?;
+    /// As [`authorize`](Self::authorize), and records the operation in the audit log.
+    pub(crate) async fn administer(
+        &self,
+        action: Action,
+        name: &'static str,
+    ) -> std::result::Result<(), RpcError> {
+        self.authorize(action, Freshness::Required).await?;
         self.calls.node().audit(self.calls.caller, (name, None), None);
         Ok(())
     }

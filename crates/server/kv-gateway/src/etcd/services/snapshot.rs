@@ -62,8 +62,8 @@ impl<N: Node> Etcd<N> {
         while let Some(Piece { header, remaining_bytes, blob }) = pieces.recv().await {
             let mut rest = Bytes::from(blob);
             while !rest.is_empty() {
-                // The user may have lost the role since the last message.
-                self.admit(Action::Administer)?;
+                // The user may have lost the privilege since the last message.
+                self.admit(Action::Backup)?;
 
                 let blob = rest.split_to(rest.len().min(MESSAGE_BYTES));
                 let response = SnapshotResponse {

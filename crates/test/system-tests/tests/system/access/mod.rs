@@ -9,5 +9,6 @@ mod nested;
 mod other_machines;
 pub(crate) mod secure;
 mod side_files;
+mod teams;
 mod tls;
 mod users;

@@ -217,7 +217,7 @@ fn the_command_line_sets_users_up_and_remembers_a_login() {
         ("--user root:r audit app/ --prefix --by ann --since 1h", "", 0, "\tput\t2\tapp/k\t\n"),
         ("lock app/lock -- true", "", 0, ""),
         ("status", "", 0, "leader"),
-        ("-o json status", "", 0, "\"feature_level\":9"),
+        ("-o json status", "", 0, "\"feature_level\":10"),
         ("--user root:r bench --total 20 --connections 2", "", 0, ""),
         ("role get app", "", 0, "readwrite\tkeys with the prefix app/"),
         ("put other v", "", 6, "permission denied"),

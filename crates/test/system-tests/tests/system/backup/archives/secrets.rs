@@ -34,7 +34,7 @@ fn logins_revocations_and_a_rotation_replay_without_the_signing_keys() {
     let flags = |user| ["--cacert", ca.to_str().unwrap(), "--user", user, "--plaintext"];
     let (code, _, said) =
         run(archive.command("run", &flags("ann:hers")).args(["--endpoints", &url]));
-    assert!(code == Some(6) && said.contains("needs the role root"), "{said}");
+    assert!(code == Some(6) && said.contains("the privilege backup"), "{said}");
     let mut archiver = archive.start(&url, &flags("root:secret"));
     archive.wait_for(put(&mut client, "by a certificate"));
 
