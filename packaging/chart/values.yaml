@@ -77,8 +77,8 @@ backup:
 
   # With tls.serverSecret: the name of your secret with a client's tls.crt, tls.key and ca.crt.
   clientSecret: ""
-  # With authentication, unless the certificate names a user with the role root: such a user, and
-  # the name of your secret that has the password under the key "password".
+  # With authentication, unless the certificate names a user with the privilege backup: such a
+  # user, and the name of your secret that has the password under the key "password".
   user: root
   passwordSecret: ""
 

@@ -42,7 +42,16 @@
 {{- $_ := set $variables "KV_ENDPOINTS" (include "quorate.founders" . | replace ":2380" ":2379") }}
 {{- $secrets := dict }}
 {{- if $tls }}
-{{- $_ := set $secrets "client" ($backup.clientSecret | default (printf "%s-client" $name)) }}
+{{- /* The backup's own certificate is generated only together with that of the nodes. */}}
+{{- $own := printf "%s-backup-client" $name }}
+{{- $isNew := not (lookup "v1" "Secret" .Release.Namespace (printf "%s-server" $name)) }}
+{{- $hasOwn := and (include "quorate.seesCluster" .) (or $isNew (lookup "v1" "Secret" .Release.Namespace $own)) }}
+{{- $running := (lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-backup" $name)).spec | toJson }}
+{{- if and (not $hasOwn) (not $backup.clientSecret) (contains (quote $own) $running) }}
+{{- fail (printf "the backup uses the secret %s, which does not exist: restore it, or set backup.clientSecret" $own) }}
+{{- end }}
+{{- $generated := ternary $own (printf "%s-client" $name) (not (empty $hasOwn)) }}
+{{- $_ := set $secrets "client" ($backup.clientSecret | default $generated) }}
 {{- $_ := set $variables "KV_CACERT" "/etc/quorate/client/ca.crt" }}
 {{- $_ := set $variables "KV_CERT" "/etc/quorate/client/tls.crt" }}
 {{- $_ := set $variables "KV_CERT_KEY" "/etc/quorate/client/tls.key" }}

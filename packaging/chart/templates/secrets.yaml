@@ -6,9 +6,12 @@ certificate from the second can act as a node. The keys of the authorities are d
 {{- $name := include "quorate.name" . }}
 {{- $pods := printf "*.%s" (include "quorate.domain" .) }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $hosts := dict "client" list "peer" (list $pods) "server" (list $pods $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) "localhost") }}
+{{- $hosts := dict "client" list "backup-client" list "peer" (list $pods) "server" (list $pods $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) "localhost") }}
 {{- $groups := list }}
-{{- if not .Values.tls.serverSecret }}{{ $groups = append $groups (list "server" "client") }}{{ end }}
+{{- $ofClients := list "server" "client" }}
+{{- /* A rendering without the cluster would add this secret to an old release, from another authority. */}}
+{{- if include "quorate.seesCluster" . }}{{ $ofClients = append $ofClients "backup-client" }}{{ end }}
+{{- if not .Values.tls.serverSecret }}{{ $groups = append $groups $ofClients }}{{ end }}
 {{- if not .Values.tls.peerSecret }}{{ $groups = append $groups (list "peer") }}{{ end }}
 {{- range $kinds := $groups }}
 {{- $data := dict }}
@@ -25,7 +28,7 @@ certificate from the second can act as a node. The keys of the authorities are d
 {{- end }}
 {{- $authority := genCA (printf "quorate-%s-ca" (first $kinds)) 3650 }}
 {{- range $kinds }}
-{{- $user := ternary "root" (printf "quorate-%s" .) (eq . "client") }}
+{{- $user := get (dict "client" "root" "backup-client" "backup") . | default (printf "quorate-%s" .) }}
 {{- $issued := genSignedCert $user (ternary (list "127.0.0.1") list (eq . "server")) (get $hosts .) 3650 $authority }}
 {{- $files := dict "tls.crt" (b64enc $issued.Cert) "tls.key" (b64enc $issued.Key) "ca.crt" (b64enc $authority.Cert) }}
 {{- $_ := set $data (printf "%s-%s" $name .) $files }}
