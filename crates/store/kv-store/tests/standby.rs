@@ -1,7 +1,7 @@
 //! A standby follows its source, and accepts no other write until it opens.
 
 use kv_proto::admin::Alarm;
-use kv_proto::auth::{AuthCommand, AuthError, ROOT};
+use kv_proto::auth::{AuthCommand, AuthError, Privilege, ROOT};
 use kv_proto::standby::{SourceAuth, SourceCluster, StandbyCommand, Step};
 use kv_proto::{
     AlarmCommand, ClusterCommand, Command, FEATURE_LEVEL, Import, ImportedChange, ImportedPut,
@@ -332,6 +332,30 @@ fn a_source_without_authentication_has_no_say_over_root_of_a_protected_standby()
     step(&mut fed, administrators([ROOT, "bob"], "b", true));
     assert_eq!(logins.map(|login| is_root(&fed, login)), [false, false]);
     assert!(is_root(&fed, login(&fed, "bob")));
+}
+
+#[test]
+fn a_source_without_authentication_gives_nobody_a_privilege() {
+    let users = |name: &str, is_enabled| {
+        let mut commands = vec![AuthCommand::AddRole { name: "backup".into() }];
+        for (name, role) in [(ROOT, ROOT), (name, "backup")] {
+            commands.push(AuthCommand::AddUser { name: name.into(), hash: None });
+            commands.push(AuthCommand::GrantRole { user: name.into(), role: role.into() });
+        }
+        Step::Users { commands, source: SourceAuth::new(5, is_enabled) }
+    };
+    let may_back_up = |fed: &Fed, name| {
+        let (login, _) = fed.store.auth().user(name).unwrap();
+        fed.store.authorize(login, Need::Privilege(Privilege::Backup)).is_ok()
+    };
+
+    let mut fed = attach(Fed::new());
+    step(&mut fed, users("ann", true));
+    let grant = AuthCommand::GrantPrivilege { role: "backup".into(), privilege: Privilege::Backup };
+    administer(&mut fed, &ClusterCommand::Auth(grant)).unwrap();
+
+    step(&mut fed, users("bob", false));
+    assert_eq!(["ann", "bob"].map(|name| may_back_up(&fed, name)), [true, false]);
 }
 
 #[test]
