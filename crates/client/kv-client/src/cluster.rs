@@ -24,6 +24,9 @@ use crate::deadline::Deadline;
 use crate::error::{Error, Reason};
 use crate::pin::{ClusterPin, Mismatch};
 
+/// How often a search of the audit log begins again, because the log has changed.
+const MAX_AUDIT_RESTARTS: u32 = 5;
+
 /// A node that is silent for this long counts as unreachable.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -169,9 +172,21 @@ impl Client {
         self.at_node(address, Duration::MAX, |node, _| {
             let mut all = AuditPage::default();
             let mut query = AuditQuery::new(filter.clone(), limit);
+            let mut restarts = 0;
             loop {
                 let call = Rpc::Auth(Box::new(AuthCall::Audit(query.clone())));
-                let response = node.call(call, &Deadline::after(self.options().timeout))?;
+                let response = match node.call(call, &Deadline::after(self.options().timeout)) {
+                    // The node has merged records of another member, which invalidates the cursor.
+                    Err(ConnectionError::Refused(RpcError::InvalidArgument { .. }))
+                        if query.after.is_some() && restarts < MAX_AUDIT_RESTARTS =>
+                    {
+                        restarts += 1;
+                        all = AuditPage::default();
+                        query = AuditQuery::new(filter.clone(), limit);
+                        continue;
+                    }
+                    response => response?,
+                };
                 let Some(AuthReply::Audit(page)) = auth(response.reply) else {
                     return Err(wrong_reply());
                 };

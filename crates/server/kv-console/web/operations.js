@@ -377,7 +377,7 @@ const audit = subject(
         ),
     auditPager.render(next, audit.load),
     note(
-      `Logins and denials are only those of node ${node}. `,
+      `Recent logins and denials are only those of node ${node}. `,
       h("code", {}, "kv-cli audit"),
       " asks all nodes.",
     ),

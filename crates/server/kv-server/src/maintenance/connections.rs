@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kv_client::{Answer, Connection, ConnectionError, Deadline};
-use kv_proto::{AdminCall, Member, Rpc, RpcReply};
+use kv_proto::{AdminCall, Rpc, RpcReply};
 
 use crate::cluster::node_calls::NodeCalls;
 
@@ -24,31 +24,31 @@ impl Connections {
         Self { calls, timeout, open: BTreeMap::new() }
     }
 
-    /// Closes the connections to all nodes but these.
-    pub(super) fn retain(&mut self, members: &[Member]) {
-        self.open.retain(|id, _| members.iter().any(|member| member.id == *id));
+    /// Closes the connections that are no longer needed.
+    pub(super) fn retain(&mut self, is_needed: impl Fn(u64) -> bool) {
+        self.open.retain(|id, _| is_needed(*id));
     }
 
     /// Sends a call to a member, which may be this node. Makes one attempt.
     pub(super) fn call(
         &mut self,
-        member: &Member,
+        id: u64,
         call: Rpc<'_>,
     ) -> Result<Answer<RpcReply>, ConnectionError> {
-        if member.id == self.calls.node_id {
+        if id == self.calls.node_id {
             return self.calls.call(&call, self.timeout);
         }
 
-        let mut connection = self.take(member)?;
+        let mut connection = self.take(id)?;
         let response = connection.call(call, &Deadline::after(self.timeout))?;
-        self.open.insert(member.id, connection);
+        self.open.insert(id, connection);
         Ok(response)
     }
 
     /// Returns the open connection to a member if it still works, or else a new connection.
-    fn take(&mut self, member: &Member) -> Result<Connection, ConnectionError> {
-        if let Some(mut connection) = self.open.remove(&member.id) {
-            match self.probe(member.id, &mut connection) {
+    fn take(&mut self, id: u64) -> Result<Connection, ConnectionError> {
+        if let Some(mut connection) = self.open.remove(&id) {
+            match self.probe(id, &mut connection) {
                 Ok(()) => return Ok(connection),
                 // A second wait for this member would delay the polls of the others.
                 Err(error @ ConnectionError::TimedOut) => return Err(error),
@@ -57,7 +57,7 @@ impl Connections {
             }
         }
 
-        self.calls.connect(member.id, self.timeout)
+        self.calls.connect(id, self.timeout)
     }
 
     /// Measures the round trip, with a request that waits for neither a disk nor the event loop.

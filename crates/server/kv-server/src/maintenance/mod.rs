@@ -13,8 +13,10 @@
 //! * A node announces its memory limit. The responses with the digests tell it which members are
 //!   running, and so whose limits count.
 //! * A node passes on a new password for root from its data directory.
+//! * A node copies the audit logs of the others when the members change (`audit_copy`).
 
 mod announce;
+mod audit_copy;
 mod connections;
 
 use std::collections::BTreeMap;
@@ -32,7 +34,7 @@ use kv_proto::admin::Membership;
 use kv_proto::auth::AuthCommand;
 use kv_proto::{
     AdminCall, AdminReply, ClusterCommand, Consistency, Difference, DigestsReply, Member,
-    MemberProfiles, Range, Rpc, RpcReply, StatusReply,
+    MemberProfiles, NewMember, Range, Rpc, RpcReply, StatusReply,
 };
 use log::{debug, error, info, warn};
 use pacing::LogThrottle;
@@ -79,6 +81,8 @@ pub(crate) struct Maintenance {
     pub(crate) announcement: Announcement,
     /// Whether the node's options name a cluster to join.
     pub(crate) is_joiner: bool,
+    /// The role with which it joins.
+    pub(crate) role: NewMember,
     /// What the cluster must learn of this node.
     pub(crate) news: NodeNews,
     /// etcd's flags, once the cluster has learned them.
@@ -128,6 +132,7 @@ impl Maintenance {
             stop: stop.clone(),
         };
         announcer.start(await_quorum, awaits_vote)?;
+        audit_copy::start(&self, stop.clone())?;
 
         // The thread is not joined, because a stop must not wait for another node's response.
         std::thread::Builder::new()
@@ -318,7 +323,7 @@ impl Maintenance {
     }
 
     fn compare(&self, connections: &mut Connections, members: &[Member]) -> Comparison {
-        connections.retain(members);
+        connections.retain(|id| members.iter().any(|member| member.id == id));
         if members.len() < 2 {
             return Comparison::default();
         }
@@ -334,7 +339,7 @@ impl Maintenance {
 }
 
 fn request_digests(connections: &mut Connections, member: &Member) -> Option<(u64, DigestsReply)> {
-    let result = connections.call(member, Rpc::Digests);
+    let result = connections.call(member.id, Rpc::Digests);
     let result = result.inspect_err(|why| debug!("node {} returned no digest: {why}", member.id));
     match result.ok()?.reply {
         RpcReply::Digests(digests) => Some((member.id, digests)),

@@ -407,6 +407,7 @@ impl<'a> Wiring<'a> {
             data_dir: settings.data_dir.clone(),
             announcement: settings.announcement.clone(),
             is_joiner: !settings.contacts.is_empty(),
+            role: settings.role,
             events: events.clone(),
             given: None,
             memory_sources: settings.memory_sources.clone(),

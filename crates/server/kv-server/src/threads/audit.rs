@@ -1,4 +1,4 @@
-//! [`AuditThread`]: writes the audit log, and serves its searches.
+//! [`AuditThread`]: writes the audit log, merges copied records, and serves its searches.
 
 use std::io;
 use std::path::Path;
@@ -66,6 +66,7 @@ fn run(
     replies: &Replies,
 ) {
     let wakeups = writer.wakeups();
+    let patches = writer.patches();
     let mut write_at = None;
 
     loop {
@@ -75,6 +76,12 @@ fn run(
             recv(due.map_or_else(never, |at| after(at.since(clock.now())))) -> _ => {
                 write_at = None;
                 writer.write();
+            }
+            recv(patches) -> pending => {
+                if let Ok((patch, result)) = pending {
+                    // The copier may have given up.
+                    let _ = result.send(writer.merge(patch));
+                }
             }
             recv(searches) -> search => {
                 let Ok(AuditSearch { request_id, header, query }) = search else { break };

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use durable_fs::{AtomicWrite, path_error};
-use kv_node::audit::{AuditFiles, Slice, thin_out};
+use durable_fs::{AtomicWrite, path_error, sync_directory};
+use kv_node::audit::{AuditFiles, Patch, Slice, thin_out};
 use kv_proto::audit::{AuditCursor, AuditRecord};
 use log::warn;
 
@@ -27,6 +27,16 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The size of one read. It is longer than any line.
 const SLICE_BYTES: u64 = 2 << 20;
+
+/// The end of a file that has its last line, even behind a torn one.
+const TAIL_BYTES: u64 = 64 << 10;
+
+/// A file that receives copied records is split into parts of this size, because the next patch
+/// rewrites one of them again.
+const PART_BYTES: u64 = 4 << 20;
+
+/// The directory in which those parts are written.
+const PARTS: &str = "parts";
 
 /// The directory, and the file that is being appended to.
 #[derive(Debug)]
@@ -117,6 +127,41 @@ impl Files {
         fs::remove_file(&old).map_err(|error| path_error("remove", old, error))
     }
 
+    /// Returns the index of the last record in a file, if it ends with one.
+    fn last_index(&self, name: Name) -> io::Result<Option<u64>> {
+        let unreadable = |error| path_error("read", self.path(name), error);
+        let mut file = File::open(self.path(name)).map_err(unreadable)?;
+        let start = file.metadata().map_err(unreadable)?.len().saturating_sub(TAIL_BYTES);
+
+        let mut tail = Vec::new();
+        file.seek(SeekFrom::Start(start)).map_err(unreadable)?;
+        file.read_to_end(&mut tail).map_err(unreadable)?;
+        Ok(last_index(&tail))
+    }
+
+    /// Replaces a file by several, and renumbers the later files to keep the order.
+    fn replace(&self, name: Name, parts: &[Vec<u8>]) -> io::Result<()> {
+        // All parts are written first, so that a full disk changes nothing.
+        let dir = self.dir.join(PARTS);
+        let part_path = |number: u64| dir.join(number.to_string());
+        create_dir(&dir)?;
+        for (number, lines) in (0..).zip(parts) {
+            AtomicWrite::new(part_path(number), 0o600).write(lines)?;
+        }
+
+        let added = parts.len() as u64 - 1;
+        let later = self.list().into_iter().rev().filter(|it| added > 0 && it.number > name.number);
+        let shifted = |name: Name, by| self.path(Name { number: name.number + by, ..name });
+        let shifts = later.map(|it| (self.path(it), shifted(it, added)));
+
+        // The old file is replaced last, so a crash may repeat lines, but loses none.
+        let installs = (0..=added).rev().map(|number| (part_path(number), shifted(name, number)));
+        for (from, to) in shifts.chain(installs) {
+            fs::rename(&from, to).map_err(|error| path_error("rename", from, error))?;
+        }
+        sync_directory(&self.dir)
+    }
+
     /// Creates the next file. Each start of a node begins one, because the last may end within a
     /// line.
     fn begin_file(
@@ -125,11 +170,7 @@ impl Files {
         file_bytes: u64,
         max_bytes: u64,
     ) -> io::Result<(Name, File)> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.dir)
-            .map_err(|error| path_error("create", &self.dir, error))?;
+        create_dir(&self.dir)?;
 
         let names = self.list();
         self.free_space(timeline, file_bytes, max_bytes)?;
@@ -145,6 +186,16 @@ impl Files {
     }
 }
 
+fn create_dir(dir: &Path) -> io::Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|error| path_error("create", dir, error))
+}
+
+fn last_index(lines: &[u8]) -> Option<u64> {
+    let mut lines = lines.rsplit(|byte| *byte == b'\n');
+    lines.find_map(|line| Some(serde_json::from_slice::<AuditRecord<'_>>(line).ok()?.index))
+}
+
 impl AuditFiles for Files {
     fn last_recorded(&self) -> Option<(u64, u64)> {
         let timeline = self.list().last()?.timeline;
@@ -152,9 +203,8 @@ impl AuditFiles for Files {
         loop {
             let slice = self.read_before(timeline, end).inspect_err(|why| warn!("{why}"));
             let Slice { lines, start } = slice.ok()??;
-            let mut lines = lines.rsplit(|byte| *byte == b'\n');
-            match lines.find_map(|line| serde_json::from_slice::<AuditRecord<'_>>(line).ok()) {
-                Some(record) => return Some((timeline, record.index)),
+            match last_index(&lines) {
+                Some(index) => return Some((timeline, index)),
                 None => end = Some(start),
             }
         }
@@ -188,6 +238,48 @@ impl AuditFiles for Files {
 
         self.open = Some((name, file));
         written
+    }
+
+    fn merge(&mut self, timeline: u64, mut patch: Patch, max_bytes: u64) -> io::Result<bool> {
+        // An operator may have deleted all files.
+        if !self.list().iter().any(|name| name.timeline == timeline) {
+            self.append(timeline, b"", max_bytes)?;
+        }
+        let mut names = self.list();
+        names.retain(|name| name.timeline == timeline);
+
+        // The oldest file goes first, so that a gap is removed only after its records are stored.
+        let mut has_moved = false;
+        let mut added_files = 0;
+        for (position, name) in names.iter().enumerate() {
+            let name = Name { number: name.number + added_files, timeline };
+            let is_newest = position + 1 == names.len();
+            let last = if is_newest { Some(u64::MAX) } else { self.last_index(name)? };
+            let of_file = last.map_or_default(|index| patch.take_up_to(index));
+            if of_file.is_empty() {
+                continue;
+            }
+
+            // The retained records stay in one file, which `free_space` thins out.
+            let part_bytes =
+                if name.number == 0 { u64::MAX } else { (max_bytes / FILES / 2).min(PART_BYTES) };
+            let unreadable = |error| path_error("read", self.path(name), error);
+            let lines = fs::read(self.path(name)).map_err(unreadable)?;
+            let Some(parts) = of_file.apply(&lines, part_bytes) else { continue };
+
+            // The open file may be replaced or renumbered.
+            self.open = None;
+            let replaced = self.replace(name, &parts);
+            let _ = fs::remove_dir_all(self.dir.join(PARTS));
+            replaced?;
+            has_moved = true;
+            added_files += parts.len() as u64 - 1;
+        }
+
+        if has_moved {
+            self.free_space(timeline, 0, max_bytes)?;
+        }
+        Ok(has_moved)
     }
 
     fn read_before(&self, timeline: u64, end: Option<AuditCursor>) -> io::Result<Option<Slice>> {

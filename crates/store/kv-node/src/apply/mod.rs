@@ -372,6 +372,7 @@ impl<H: Host> Applier<H> {
         if !Arc::ptr_eq(&self.published_records, store.member_records()) {
             self.published_records = Arc::clone(store.member_records());
             self.shared.member_records.set(Arc::clone(store.member_records()));
+            self.shared.audit.note_member_change();
         }
 
         if !Arc::ptr_eq(&self.published_auth, store.auth()) {

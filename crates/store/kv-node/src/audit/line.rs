@@ -43,6 +43,12 @@ pub(super) fn gap(
     }
 }
 
+/// Returns the entries that a record marks as missing, if any.
+pub(super) fn missing(record: &AuditRecord<'_>) -> Option<RangeInclusive<u64>> {
+    let count = record.count.filter(|_| record.action == AuditRecord::GAP)?;
+    Some(record.index.saturating_sub(count.saturating_sub(1))..=record.index)
+}
+
 /// Stores a key, or the first and last key of a range: as text if possible, otherwise in base64.
 pub(super) fn set_keys<'a>(record: &mut AuditRecord<'a>, key: &'a [u8], last: Option<&'a [u8]>) {
     let is_long = key.len().max(last.map_or(0, <[u8]>::len)) > MAX_KEY_BYTES;

@@ -3,6 +3,7 @@
 //! Changes are derived from the applied entries (`entries`), so all nodes record the same ones.
 //! Logins, denials and backups are known only to their node (`local`). Both append to a buffer,
 //! which `writer` moves to the files and `search`es. `retention` says which old records stay.
+//! When the members change, `copier` lets a node `copy` what it lacks, and `patch` its files.
 //!
 //! Invariants:
 //! 1. Nothing waits for the disk, and no failure here affects a request.
@@ -16,23 +17,30 @@
 //!
 //! A cluster without users has no audit log. Its entries carry no origin.
 
+mod copier;
+mod copy;
 mod entries;
 mod line;
 mod local;
+mod patch;
 mod retention;
 mod search;
 mod writer;
 
 use std::borrow::Cow;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use kv_proto::Setting;
 use kv_proto::audit::AuditRecord;
 
+pub use self::copier::{AuditCopier, MemberView};
+pub use self::copy::CopyHost;
 pub(crate) use self::entries::EntryRecorder;
 use self::local::Budgets;
 pub use self::local::Client;
+pub use self::patch::Patch;
 pub use self::retention::thin_out;
 pub use self::writer::{AuditFiles, AuditWriter, Slice};
 use crate::clock::SharedClock;
@@ -50,7 +58,13 @@ pub struct AuditLog {
     buffer: Arc<Mutex<Buffer>>,
     /// Tells the thread that the buffer is no longer empty.
     wake: (Sender<()>, Receiver<()>),
+    /// Tells the copier that the members have changed.
+    member_changes: (Sender<()>, Receiver<()>),
+    patches: (Sender<PendingPatch>, Receiver<PendingPatch>),
 }
+
+/// A patch for the [`AuditWriter`], and the channel for its result.
+pub type PendingPatch = (Patch, Sender<io::Result<()>>);
 
 /// The lines that are not in a file yet.
 #[derive(Debug)]
@@ -63,6 +77,10 @@ struct Buffer {
     recorded_index: u64,
     /// The cluster has or had users, and the state is that of `timeline`.
     is_active: bool,
+    /// The files had no record at the start.
+    began_empty: bool,
+    /// This node is a new member that has yet to copy the records of the others.
+    is_copying: bool,
     /// The setting `audit-size`.
     max_file_bytes: u64,
     lines: Vec<u8>,
@@ -77,11 +95,30 @@ impl AuditLog {
             timeline: None,
             recorded_index: 0,
             is_active: false,
+            began_empty: false,
+            is_copying: false,
             max_file_bytes: Setting::AuditSize.default_value().unwrap_or_default(),
             lines: Vec::new(),
             budgets: Budgets::default(),
         };
-        Self { buffer: Arc::new(Mutex::new(buffer)), wake: bounded(1) }
+        let buffer = Arc::new(Mutex::new(buffer));
+        Self { buffer, wake: bounded(1), member_changes: bounded(1), patches: bounded(1) }
+    }
+
+    /// Returns a channel that has a message when the members have changed.
+    pub fn member_changes(&self) -> Receiver<()> {
+        self.member_changes.1.clone()
+    }
+
+    pub(crate) fn note_member_change(&self) {
+        let _ = self.member_changes.0.try_send(());
+    }
+
+    /// Passes a patch to the writer. The returned channel is disconnected if its queue is full.
+    pub fn submit(&self, patch: Patch) -> Receiver<io::Result<()>> {
+        let (sender, result) = bounded(1);
+        let _ = self.patches.0.try_send((patch, sender));
+        result
     }
 
     /// Sets the maximum size of all files. Zero stops the recording.
@@ -105,16 +142,18 @@ impl AuditLog {
 }
 
 impl Buffer {
+    const fn is_recording(&self) -> bool {
+        self.is_active && self.max_file_bytes > 0
+    }
+
     /// Returns whether the log is recording, and can take an ordinary record.
     fn has_space(&self) -> bool {
-        self.is_active && self.max_file_bytes > 0 && self.lines.len() < MAX_BUFFER_BYTES
+        self.is_recording() && self.lines.len() < MAX_BUFFER_BYTES
     }
 
     /// Returns whether the log is recording, and can take an administrative record.
     fn has_reserve(&self) -> bool {
-        self.is_active
-            && self.max_file_bytes > 0
-            && self.lines.len() < MAX_BUFFER_BYTES + RESERVE_BYTES
+        self.is_recording() && self.lines.len() < MAX_BUFFER_BYTES + RESERVE_BYTES
     }
 
     fn time(&self) -> Cow<'static, str> {

@@ -11,7 +11,11 @@ use log::{info, warn};
 use raft_core::Time;
 
 use super::search::search;
-use super::{AuditLog, line};
+use super::{AuditLog, Patch, PendingPatch, line};
+
+/// The bits of a cursor's offset that are a position. The others are the writer's `generation`.
+/// The console's JavaScript has 53 bits for both.
+const OFFSET_BITS: u32 = 36;
 
 /// Where the lines of an audit log are kept, for each timeline.
 pub trait AuditFiles {
@@ -20,6 +24,9 @@ pub trait AuditFiles {
 
     /// Appends whole lines, or nothing. All files together stay near `max_bytes`.
     fn append(&mut self, timeline: u64, lines: &[u8], max_bytes: u64) -> io::Result<()>;
+
+    /// Applies a patch, within the same size. Returns whether any line may have moved.
+    fn merge(&mut self, timeline: u64, patch: Patch, max_bytes: u64) -> io::Result<bool>;
 
     /// Returns some lines before `end`, or the last ones. `None` if there are no more.
     fn read_before(&self, timeline: u64, end: Option<AuditCursor>) -> io::Result<Option<Slice>>;
@@ -43,6 +50,8 @@ pub struct AuditWriter<F> {
     taken_index: u64,
     /// The first entry whose lines could not be written, until a write succeeds.
     lost_since: Option<u64>,
+    /// Counts the merges that have moved lines. An earlier cursor would skip records.
+    generation: u16,
 }
 
 impl<F: AuditFiles> AuditWriter<F> {
@@ -52,15 +61,21 @@ impl<F: AuditFiles> AuditWriter<F> {
         let taken_index = last.map_or(0, |(_, index)| index);
         log.with_buffer(|buffer| {
             buffer.node = node;
+            buffer.began_empty = last.is_none();
             buffer.recorded_index = taken_index;
             buffer.timeline = last.map(|(timeline, _)| timeline);
         });
-        Self { log, files, spare: Vec::new(), taken_index, lost_since: None }
+        Self { log, files, spare: Vec::new(), taken_index, lost_since: None, generation: 0 }
     }
 
     /// Returns a channel that has a message when the buffer has got its first line.
     pub fn wakeups(&self) -> Receiver<()> {
         self.log.wake.1.clone()
+    }
+
+    /// Returns the channel of the patches to [`merge`](Self::merge).
+    pub fn patches(&self) -> Receiver<PendingPatch> {
+        self.log.patches.1.clone()
     }
 
     /// Returns when a [`write`](Self::write) is due even without new lines.
@@ -120,11 +135,37 @@ impl<F: AuditFiles> AuditWriter<F> {
         (timeline, index)
     }
 
+    /// Writes the buffered records, and merges those of another member into the files.
+    pub fn merge(&mut self, patch: Patch) -> io::Result<()> {
+        let (timeline, _) = self.write();
+        let max_bytes = self.log.lock().max_file_bytes;
+
+        // After a restart, a copied line at the end would hide the gap that is yet to be marked.
+        let is_writing = max_bytes > 0 && self.lost_since.is_none();
+        let Some(timeline) = timeline.filter(|_| is_writing) else {
+            return Err(io::Error::other("the audit log is not being written"));
+        };
+
+        let has_moved = self.files.merge(timeline, patch, max_bytes);
+        if !matches!(has_moved, Ok(false)) {
+            self.generation = self.generation.wrapping_add(1);
+        }
+        has_moved.map(drop)
+    }
+
     /// Writes the buffered records, and returns the next page of a search.
     pub fn page(&mut self, query: &AuditQuery) -> Result<AuditPage, RpcError> {
+        let stamp = u64::from(self.generation) << OFFSET_BITS;
+        let toggle_stamp = |AuditCursor(number, offset)| AuditCursor(number, offset ^ stamp);
+        let after = query.after.map(toggle_stamp);
+        if after.is_some_and(|AuditCursor(_, offset)| offset >> OFFSET_BITS != 0) {
+            let why = "the audit log has received records of another member: search it again";
+            return Err(RpcError::invalid(why));
+        }
+
         let (timeline, recorded_index) = self.write();
         let slice = match timeline {
-            Some(id) => self.files.read_before(id, query.after),
+            Some(id) => self.files.read_before(id, after),
             None => Ok(None),
         };
         let slice = slice.map_err(|why| RpcError::Internal {
@@ -132,7 +173,8 @@ impl<F: AuditFiles> AuditWriter<F> {
         })?;
 
         let mut page = slice.map_or_default(|slice| search(query, &slice));
-        page.recorded_index = recorded_index;
+        page.next = page.next.map(toggle_stamp);
+        page.recorded_index = if self.log.lock().is_copying { 0 } else { recorded_index };
         Ok(page)
     }
 }

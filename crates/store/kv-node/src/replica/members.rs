@@ -4,7 +4,7 @@
 //! leader compares this with the configuration, and takes one step at a time:
 //!
 //! 1. A new member follows as a learner first. It gets a vote when it has caught up: `raft-core`
-//!    rejects that earlier.
+//!    rejects that earlier. It also gets some time to [copy the audit log](crate::audit).
 //! 2. A member that replaces another one takes over its vote in one step, so there is never one
 //!    voter less, nor one more.
 //!    If another node has taken that place first, the replacement was given up, and is removed.
@@ -17,7 +17,7 @@
 //!
 //! A change that was begun is finished, whichever node leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_proto::{
@@ -49,6 +49,8 @@ pub(super) struct MemberChanges {
     term: Term,
     /// Since when this leader knows that its own removal is recorded.
     leaving_since: Option<Time>,
+    /// The learners that need no more time to copy the audit log. `None` stands for all.
+    ready_learners: Option<BTreeSet<u64>>,
 }
 
 /// A removal that may still be recorded.
@@ -69,6 +71,11 @@ impl MemberChanges {
 
     pub(super) fn learn_term(&mut self, term: Term) {
         self.term = term;
+    }
+
+    pub(super) fn learn_ready_learners(&mut self, ready: Option<BTreeSet<u64>>) {
+        self.ready_learners = ready;
+        self.next_step_at = Time::ZERO;
     }
 
     /// Returns true if this leader, whose removal is recorded, must stop looking for a successor.
@@ -128,8 +135,11 @@ impl MemberChanges {
         let steps = records.0.iter().filter_map(|(id, record)| {
             let member = NodeId::new(*id);
             let step = step(member, record.wanted, members)?;
+            let is_copying = members.learners.contains(&member)
+                && self.ready_learners.as_ref().is_some_and(|ready| !ready.contains(id));
             let may_step = match record.wanted {
                 Wanted::Removed => member != own || self.must_remove_itself(now),
+                _ if is_copying => false,
                 // A learner whose removal was accepted must not be promoted: the quorum was
                 // checked for the removal of a learner, not of a voter.
                 _ => accepted != Some(member) && !is_given_up(*id, records, members),
@@ -374,6 +384,21 @@ mod tests {
         assert_eq!(due(&records, &config([1, 2, 3, 4], [])), None);
         let records = added(4, NewMember::Learner);
         assert_eq!(due(&records, &config([1, 2, 3], [4])), None, "it stays a learner");
+    }
+
+    #[test]
+    fn a_learner_votes_only_when_it_has_copied_the_audit_log() {
+        let records = added(4, NewMember::Voter);
+        let mut changes = MemberChanges::default();
+        let mut due = |ready: &[u64], members| {
+            changes.learn_ready_learners(Some(ready.iter().copied().collect()));
+            changes.due(Time::ZERO, NodeId::new(1), &records, &members)
+        };
+
+        let id = NodeId::new(4);
+        assert_eq!(due(&[], config([1], [])), Some(ConfigChange::AddLearner(id)));
+        assert_eq!(due(&[], config([1], [4])), None);
+        assert_eq!(due(&[4], config([1], [4])), Some(ConfigChange::Promote(id)));
     }
 
     #[test]

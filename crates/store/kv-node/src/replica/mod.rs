@@ -27,7 +27,7 @@ mod responses;
 mod screening;
 mod ticks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,6 +151,8 @@ pub enum Notice {
     ExtraLog(Option<u64>),
     /// The index after which the log stays for a continuous backup, if any.
     Archived(Option<u64>),
+    /// The learners that need no more time to copy the audit log. `None` stands for all.
+    ReadyLearners(Option<BTreeSet<u64>>),
 }
 
 impl KvApplication {
@@ -619,6 +621,7 @@ impl Application for KvApplication {
             Notice::LogRetention(retention) => self.log_retention = Some(retention),
             Notice::ExtraLog(bytes) => self.extra_log_bytes = bytes,
             Notice::Archived(index) => self.archived = index,
+            Notice::ReadyLearners(ready) => self.changes.learn_ready_learners(ready),
         }
     }
 

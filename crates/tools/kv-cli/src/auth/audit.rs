@@ -1,7 +1,8 @@
 //! `audit`: merges the audit logs of all nodes.
 //!
 //! Every node records all changes, so one would be enough for those. But logins and denials are
-//! only in the log of their node, and another node may have the changes that one has missed.
+//! only in the log of their node until the members change, and another node may have the changes
+//! that one has missed.
 
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
@@ -211,10 +212,26 @@ fn merge(pages: &[AuditPage]) -> Vec<AuditRecord<'_>> {
     let coverage: Vec<_> = pages.iter().map(Coverage::of).collect();
 
     let mut seen = HashSet::new();
-    let mut all: Vec<_> = pages.iter().flat_map(records).collect();
+    let mut all = Vec::new();
+    let mut seen_events = HashSet::new();
+    for page in pages {
+        // Other nodes may have copies of a local event. Equal lines in one log are separate events.
+        let mut counts = HashMap::<_, usize>::new();
+        for line in page.lines.iter().rev() {
+            let Ok(record) = serde_json::from_str::<AuditRecord<'_>>(line) else { continue };
+            if record.node.is_some() {
+                let count = counts.entry(line).or_default();
+                *count += 1;
+                if !seen_events.insert((line, *count)) {
+                    continue;
+                }
+            }
+            all.push(record);
+        }
+    }
+
     all.retain(|record| match (gap(record), record.node) {
         (Some(missing), _) => !coverage.iter().any(|node| node.fills(&missing)),
-        // A local event, such as a login, is only in the log of its node.
         (None, Some(_)) => true,
         // Duplicates may differ in their time: each node dates the cluster's own changes by itself.
         (None, None) => seen.insert((
@@ -285,6 +302,14 @@ mod tests {
         let merged = merge(&pages);
         let merged: Vec<_> = merged.iter().map(|it| format!("{}{}", it.action, it.index)).collect();
         assert_eq!(merged, ["put1", "put2", "login2", "put3", "put4", "gap6", "gap7"]);
+    }
+
+    #[test]
+    fn a_copied_event_appears_as_often_as_it_has_happened() {
+        let denied = json!({"time": "", "index": 2, "node": 1, "action": "denied"});
+        let pages = [page(std::slice::from_ref(&denied)), page(&[denied.clone(), denied])];
+
+        assert_eq!(merge(&pages).len(), 2);
     }
 
     #[test]

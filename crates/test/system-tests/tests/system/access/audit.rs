@@ -1,14 +1,18 @@
-//! The audit log across nodes, crashes and snapshots.
+//! The audit log across nodes, crashes, snapshots and replacements.
 
+use std::collections::HashSet;
 use std::fs;
 
 use etcd_messages::PutRequest;
 use kv_client::{Client, Kv};
-use kv_proto::{Delete, LeaseChange, LeaseCommand, LeaseId, Put, Setting, Transaction};
+use kv_proto::auth::AuthCommand;
+use kv_proto::{
+    Delete, LeaseChange, LeaseCommand, LeaseId, MemberCommand, Put, Setting, Transaction,
+};
 use kv_testkit::audit::{records, select};
 use kv_testkit::grpc::Client as EtcdClient;
 use kv_testkit::users::{PASSWORD, add_users, config, enable_auth, status_code, token};
-use kv_testkit::{Cluster, wait_until};
+use kv_testkit::{Cluster, programs, wait_until};
 use serde_json::Value;
 
 use crate::storage::snapshots::{MANY, SHORT_LOG, is_log_compacted, put_many};
@@ -119,4 +123,105 @@ fn a_restart_repeats_no_record_and_whatever_is_missing_is_marked() {
     assert!(
         seen(&records(&cluster, &mut root, leader)).ends_with(&["gap".into(), "put last".into()])
     );
+}
+
+/// Returns the lines of `kv-cli audit`.
+fn merged_lines(cluster: &Cluster) -> Vec<String> {
+    let mut command = programs::cli(&cluster.running_endpoints());
+    command.args(["--user", "root", "audit"]).env("KV_PASSWORD", PASSWORD).env("KV_TIMEOUT", "30s");
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().lines().map(Into::into).collect()
+}
+
+/// Logs in at these nodes. Authentication is enabled only meanwhile, so joins need no admission.
+fn log_in_at(cluster: &Cluster, nodes: &[usize]) {
+    let mut root = root_of(cluster);
+    root.change_auth(AuthCommand::Enable).unwrap();
+    root.token().unwrap();
+    for node in nodes {
+        token(&mut EtcdClient::connect(&cluster.client_address(*node)).unwrap(), "ann");
+    }
+    root.change_auth(AuthCommand::Disable).unwrap();
+}
+
+/// Returns a client of root that knows the running members.
+fn root_of(cluster: &Cluster) -> Client {
+    Client::with_config(cluster.running_endpoints(), config("root")).unwrap()
+}
+
+/// Fills the audit log, and waits until a new member would need a snapshot.
+fn write_history(cluster: &Cluster, count: u32) {
+    put_many(cluster, 0, count);
+    let leader = cluster.leader();
+    wait_until("the log to be cut", || is_log_compacted(cluster, leader));
+}
+
+#[test]
+fn replacing_every_machine_loses_and_repeats_no_record() {
+    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
+    add_users(&cluster);
+    write_history(&cluster, MANY);
+    log_in_at(&cluster, &[1, 2, 3]);
+    let before = merged_lines(&cluster);
+
+    // Nodes 1 and 2 are replaced in one step.
+    for (old, voters) in [(1, [2, 3, 4]), (2, [3, 4, 5])] {
+        cluster.join(&[3], &["--replace", &old.to_string()]);
+        cluster.unlist(old);
+        cluster.wait_for_voters(&voters);
+        cluster.wait_for_exit(old);
+    }
+
+    // Node 3 has a login that is newer than every member, and is then removed.
+    cluster.join(&[4], &[]);
+    cluster.wait_for_voters(&[3, 4, 5, 6]);
+    log_in_at(&cluster, &[3]);
+    cluster.unlist(3);
+    root_of(&cluster).change_members(MemberCommand::Remove { id: 3 }).unwrap();
+    cluster.wait_for_exit(3);
+
+    // The console reads only the log of its own node.
+    for node in 4..=6 {
+        wait_until("the last login", || {
+            let found = records(&cluster, &mut root_of(&cluster), node);
+            assert_eq!(select(&found, &["gap"]), [""; 0]);
+            assert_eq!(select(&found, &["put"]).len(), MANY as usize);
+            assert!(found.is_sorted_by_key(|it| it["index"].as_u64()));
+            select(&found, &["login"]).iter().filter(|it| *it == "ann login").count() >= 4
+        });
+    }
+
+    let after = merged_lines(&cluster);
+    let distinct: HashSet<_> = after.iter().collect();
+    assert_eq!(distinct.len(), after.len());
+    assert_eq!(before.iter().find(|line| !distinct.contains(line)), None);
+    assert_eq!(after.iter().find(|line| line.contains("\tgap\t")), None);
+}
+
+#[test]
+fn a_new_member_stays_within_the_size_and_marks_the_events_of_a_lost_machine() {
+    const MAX_BYTES: u64 = 1 << 20;
+    let mut cluster = Cluster::start_with(3, &SHORT_LOG);
+    add_users(&cluster);
+    cluster.set(Setting::AuditSize, MAX_BYTES);
+    write_history(&cluster, 3 * MANY);
+    cluster.kill(1);
+
+    let new = cluster.join(&[2, 3], &["--replace", "1"]);
+    cluster.wait_for_voters(&[2, 3, 4]);
+    cluster.wait_for_log(new, "the audit log has a gap");
+
+    let found = records(&cluster, &mut root_of(&cluster), new);
+    assert_eq!(select(&found, &["user-add"]).len(), 2);
+    let dropped: u64 = found.iter().filter_map(|it| it["dropped"].as_u64()).sum();
+    assert!(dropped > 0 && select(&found, &["put"]).len() > 1000);
+    assert_eq!(
+        merged_lines(&cluster).iter().filter(|it| it.contains("node 1 has left")).count(),
+        1
+    );
+
+    let files = fs::read_dir(cluster.data_dir(new).join("audit")).unwrap();
+    let bytes: u64 = files.map(|it| it.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes <= MAX_BYTES, "{bytes}");
 }
