@@ -2,6 +2,7 @@
 //!
 //! 1. A new member copies from every voter. Until then it reports the recorded index 0, and the
 //!    leader delays its vote, because an operator who sees the vote removes the old member.
+//!    A voter that does not respond delays nothing, and is copied from when it returns.
 //! 2. A replacement keeps copying from the member that it replaces.
 //! 3. Every node copies from a removed member until that exits. The removal does not wait for it.
 //! 4. If that copy is incomplete, the running voter with the highest ID marks a gap. It is usually
@@ -20,7 +21,7 @@ use log::{debug, warn};
 use raft_core::{ClusterConfig, Index, NodeId, Time};
 
 use super::AuditLog;
-use super::copy::{Bookmark, CopyHost, Gap, Pass, find_gaps, records_of};
+use super::copy::{Bookmark, Budget, CopyHost, Gap, Pass, find_gaps, records_of};
 use crate::replica::Inspection;
 
 /// The pause between two rounds: during a change of the members, after a failure, and otherwise.
@@ -31,8 +32,11 @@ const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// How often a new member tries to copy from a voter.
 const ATTEMPTS: u32 = 3;
 
-/// The maximum time for which the copy delays a vote.
-const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum time for one reading of a member that is not removed.
+const PASS_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The lines from a removed member take at most 1/8 of the audit log, so they cannot flush it.
+const REMOVED_PART: u64 = 8;
 
 /// The maximum time for which a member is read after it has left.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,8 +92,8 @@ struct Peer {
     /// Its log was copied completely after its removal.
     is_copied: bool,
     left_at: Option<Time>,
-    /// Since when this leader waits for the member's own copy.
-    awaited_since: Option<Time>,
+    /// The size of the lines that were taken from it after its removal.
+    removed_bytes: u64,
 }
 
 /// The state of a node's copies. Its host calls [`round`](Self::round) on a thread of its own.
@@ -104,6 +108,7 @@ pub struct AuditCopier {
     /// `None` until a new member has found its gaps. Other members copy only local events.
     gaps: Option<Vec<Gap>>,
     ready: BTreeSet<u64>,
+    receiving: Vec<u64>,
 }
 
 impl AuditCopier {
@@ -117,12 +122,18 @@ impl AuditCopier {
             peers: BTreeMap::new(),
             gaps: Some(Vec::new()),
             ready: BTreeSet::new(),
+            receiving: Vec::new(),
         }
     }
 
     /// Returns the learners that may get their votes, or `None` if there is no audit log to copy.
     pub fn ready_learners(&self) -> Option<BTreeSet<u64>> {
         self.log.lock().is_recording().then(|| self.ready.clone())
+    }
+
+    /// Returns the learners that the last round has found waiting for their state.
+    pub fn take_receiving_learners(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.receiving)
     }
 
     /// Returns whether a connection to this node may still be needed.
@@ -161,7 +172,8 @@ impl AuditCopier {
         for (_, id) in due {
             pause = pause.min(if self.copy(id, &view, host) { BUSY_PAUSE } else { RETRY_PAUSE });
         }
-        self.log.lock().is_copying = self.peers.values().any(|peer| peer.attempts > 0);
+        self.log.lock().is_copying =
+            self.peers.iter().any(|(id, peer)| peer.attempts > 0 && !host.is_silent(*id));
 
         pause = pause.min(self.await_learners(&view, host));
         if pause > BUSY_PAUSE && !self.log.lock().is_copying {
@@ -212,21 +224,42 @@ impl AuditCopier {
     /// Copies what is new at a member, and forgets one that has exited. Returns false on failure.
     fn copy(&mut self, id: u64, view: &MemberView, host: &mut impl CopyHost) -> bool {
         let Some(mut peer) = self.peers.remove(&id) else { return true };
-        let result = self.pass(id, &mut peer.bookmark, host);
-        let result = result.inspect_err(|why| debug!("cannot copy the audit log of {id}: {why}"));
-
         let has_left = !view.is_member(id);
-        if let Ok(has_all) = result {
-            peer.attempts = 0;
-            peer.has_run = true;
-            peer.is_copied = has_all && (has_left || view.records.is_removed(id));
+        let is_removed = has_left || view.records.is_removed(id);
+
+        let clock = Arc::clone(&self.log.lock().clock);
+        let max_bytes = self.log.lock().max_file_bytes;
+        let now = clock.now();
+        let since = if has_left { *peer.left_at.get_or_insert(now) } else { now };
+        let (timeout, bytes) = if is_removed {
+            (EXIT_TIMEOUT, (max_bytes / REMOVED_PART).saturating_sub(peer.removed_bytes))
         } else {
-            peer.attempts = peer.attempts.saturating_sub(1);
+            // The files of a member stay only near their maximum size.
+            (PASS_TIMEOUT, max_bytes.saturating_mul(2))
+        };
+        let mut budget = Budget { clock, deadline: since + timeout, bytes };
+
+        let result = self.pass(id, &mut peer.bookmark, &mut budget, host);
+        let result = result.inspect_err(|why| debug!("cannot copy the audit log of {id}: {why}"));
+        if is_removed {
+            peer.removed_bytes += bytes - budget.bytes;
         }
 
-        let now = self.log.lock().clock.now();
-        let is_gone =
-            has_left && (result.is_err() || now >= *peer.left_at.get_or_insert(now) + EXIT_TIMEOUT);
+        match result {
+            Ok(has_all) => {
+                peer.attempts = 0;
+                peer.has_run = true;
+                peer.is_copied = has_all && is_removed;
+            }
+            Err(_) if budget.is_spent() => {
+                peer.attempts = 0;
+                peer.is_copied = false;
+            }
+            Err(_) if host.is_silent(id) => {}
+            Err(_) => peer.attempts = peer.attempts.saturating_sub(1),
+        }
+
+        let is_gone = has_left && (result.is_err() || budget.is_spent());
         if !is_gone {
             self.peers.insert(id, peer);
         } else if peer.has_run && !peer.is_copied && view.is_voter(self.own) {
@@ -242,6 +275,7 @@ impl AuditCopier {
         &mut self,
         id: u64,
         bookmark: &mut Option<Bookmark>,
+        budget: &mut Budget,
         host: &mut impl CopyHost,
     ) -> Result<bool, String> {
         let gaps = match &mut self.gaps {
@@ -249,7 +283,7 @@ impl AuditCopier {
             unknown => unknown.insert(find_gaps(host, self.own)?),
         };
         let recorded_index = self.log.lock().recorded_index;
-        Pass::new(self.own, recorded_index, gaps).run(host, id, bookmark)
+        Pass::new(self.own, recorded_index, gaps).run(host, id, bookmark, budget)
     }
 
     fn mark_gap(&self, id: u64, bookmark: Option<&Bookmark>) {
@@ -269,20 +303,14 @@ impl AuditCopier {
     /// Asks the learners of this leader whether they have copied. Returns when to ask again.
     fn await_learners(&mut self, view: &MemberView, host: &mut impl CopyHost) -> Duration {
         self.ready.retain(|id| view.awaits_vote(*id));
-        let now = self.log.lock().clock.now();
         let query = AuditQuery::new(records_of(None), 1);
 
         let mut pause = IDLE_PAUSE;
         for &id in view.records.0.keys().filter(|id| view.awaits_vote(**id)) {
-            // Receiving the state may take any time, so the wait begins only after that.
-            let Some(peer) = self.peers.get_mut(&id).filter(|_| view.followers.contains(&id))
-            else {
+            if !view.followers.contains(&id) {
+                self.receiving.push(id);
                 pause = pause.min(RETRY_PAUSE);
-                continue;
-            };
-
-            if self.ready.contains(&id)
-                || now >= *peer.awaited_since.get_or_insert(now) + VOTE_TIMEOUT
+            } else if self.ready.contains(&id)
                 || host.page(id, &query).is_ok_and(|page| page.recorded_index > 0)
             {
                 self.ready.insert(id);

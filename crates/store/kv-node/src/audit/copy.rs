@@ -8,9 +8,14 @@
 use std::ops::RangeInclusive;
 
 use kv_proto::audit::{AuditFilter, AuditPage, AuditQuery, AuditRecord};
+use raft_core::Time;
 
-use super::retention::ORDINARY;
+use super::local::is_local_action;
 use super::{Patch, line};
+use crate::clock::SharedClock;
+
+/// The actions that can create the first user or role, with which a log begins.
+const FIRST_ACTIONS: [&str; 4] = ["user-add", "role-add", "standby-attach", "standby-users"];
 
 /// The size of the lines that gather before they are merged.
 const PATCH_BYTES: usize = 4 << 20;
@@ -28,6 +33,24 @@ pub trait CopyHost {
 
     /// Returns whether a member responds. The connection stays open for later calls.
     fn is_reachable(&mut self, member: u64) -> bool;
+
+    /// Returns whether a member has failed to respond for so long that calls no longer wait for it.
+    fn is_silent(&self, member: u64) -> bool;
+}
+
+/// Limits a copy, because a faulty member can send pages without end.
+#[derive(Debug)]
+pub(super) struct Budget {
+    pub(super) clock: SharedClock,
+    pub(super) deadline: Time,
+    /// The size of the lines that may still be taken.
+    pub(super) bytes: u64,
+}
+
+impl Budget {
+    pub(super) fn is_spent(&self) -> bool {
+        self.bytes == 0 || self.clock.now() >= self.deadline
+    }
 }
 
 /// Entries for which this node has no records.
@@ -88,6 +111,7 @@ impl<'a> Pass<'a> {
         host: &mut impl CopyHost,
         member: u64,
         bookmark: &mut Option<Bookmark>,
+        budget: &mut Budget,
     ) -> Result<bool, String> {
         let mut query = AuditQuery::new(records_of(None), FIRST_PAGE_RECORDS);
         let mut page = host.page(member, &query)?;
@@ -102,9 +126,16 @@ impl<'a> Pass<'a> {
         let first_index = 'pages: loop {
             for text in &page.lines {
                 let Ok(record) = serde_json::from_str::<AuditRecord<'_>>(text) else { continue };
-                let missing = line::missing(&record);
-                let is_event = record.node.is_some() && missing.is_none();
-                self.holes.extend(missing);
+                if record.node.is_some() && !is_local_action(&record.action) {
+                    continue;
+                }
+
+                let hole = self.hole(&record);
+                let is_event = record.node.is_some() && hole.is_none();
+                if let Some(hole) = hole {
+                    budget.bytes = budget.bytes.saturating_sub(text.len() as u64);
+                    self.holes.push(hole);
+                }
 
                 if record.index > end {
                     has_all &= !is_event;
@@ -118,20 +149,29 @@ impl<'a> Pass<'a> {
                 }
 
                 oldest_index = record.index;
-                is_at_beginning = record.dropped.is_some() || !ORDINARY.contains(&&*record.action);
+                is_at_beginning =
+                    record.dropped.is_some() || FIRST_ACTIONS.contains(&&*record.action);
                 let is_wanted = match record.node {
                     Some(node) => is_event && node != self.own,
                     None => self.gaps.iter().any(|gap| gap.missing.contains(&record.index)),
                 };
                 if is_wanted {
+                    budget.bytes = budget.bytes.saturating_sub(text.len() as u64);
+                    if budget.bytes == 0 {
+                        break;
+                    }
                     self.line_bytes += text.len();
                     self.lines.push((record.index, text.clone()));
                 }
             }
 
+            if budget.bytes == 0 || page.next.is_some() && budget.is_spent() {
+                self.merge(host, oldest_index + 1)?;
+                return Err("the copy has reached its limit of time or size".into());
+            }
             if page.next.is_none() {
-                // A log begins with administration, and no earlier entry needs a record. Any other
-                // first line means that an operator has deleted files.
+                // No entry before the first user or role needs a record. Any other first line means
+                // that an operator has deleted files.
                 break if is_at_beginning { 1 } else { oldest_index + 1 };
             }
             if self.line_bytes >= PATCH_BYTES {
@@ -152,6 +192,18 @@ impl<'a> Pass<'a> {
             *bookmark = newest;
         }
         Ok(has_all)
+    }
+
+    /// Returns the entries for which a record shows that the member cannot fill this node's gaps.
+    fn hole(&self, record: &AuditRecord<'_>) -> Option<RangeInclusive<u64>> {
+        if record.dropped.is_none() {
+            return line::missing(record);
+        }
+
+        // A count of dropped records covers the log from its start. It is copied only to a node
+        // that has none of that part, because retention would add it to the node's own count.
+        let lacks_all = |gap: &Gap| *gap.missing.start() <= 1 && record.index <= *gap.missing.end();
+        (!self.gaps.iter().any(lacks_all)).then_some(0..=record.index)
     }
 
     /// Merges the gathered lines, which include all records of the entries from `first_index` on.
@@ -212,14 +264,32 @@ fn subtract(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
     use kv_proto::audit::AuditCursor;
 
     use super::*;
+    use crate::clock::Clock;
+
+    #[derive(Debug)]
+    struct StoppedClock;
+
+    impl Clock for StoppedClock {
+        fn now(&self) -> Time {
+            Time::ZERO
+        }
+
+        fn unix_millis(&self) -> u64 {
+            0
+        }
+    }
 
     /// The logs of nodes 0 and 1, in pages of two lines. Node 0 copies.
     struct Logs {
         lines: [Vec<String>; 2],
         pages_until_failure: usize,
+        budget: (Duration, u64),
     }
 
     impl CopyHost for Logs {
@@ -249,16 +319,28 @@ mod tests {
         fn is_reachable(&mut self, _: u64) -> bool {
             true
         }
+
+        fn is_silent(&self, _: u64) -> bool {
+            false
+        }
     }
 
     impl Logs {
         fn new(own: &str, other: &str) -> Self {
-            Self { lines: [lines(own, 0), lines(other, 1)], pages_until_failure: usize::MAX }
+            let lines = [lines(own, 0), lines(other, 1)];
+            Self {
+                lines,
+                pages_until_failure: usize::MAX,
+                budget: (Duration::from_secs(1), u64::MAX),
+            }
         }
 
         fn copy(&mut self, index: u64, bookmark: &mut Option<Bookmark>) -> Result<bool, String> {
             let mut gaps = find_gaps(self, 0)?;
-            Pass::new(0, index, &mut gaps).run(self, 1, bookmark)
+            let (time, bytes) = self.budget;
+            let mut budget =
+                Budget { clock: Arc::new(StoppedClock), deadline: Time::ZERO + time, bytes };
+            Pass::new(0, index, &mut gaps).run(self, 1, bookmark, &mut budget)
         }
     }
 
@@ -270,9 +352,10 @@ mod tests {
             if action == AuditRecord::GAP {
                 return line::gap("".into(), node, numbers[0]..=numbers[1]);
             }
-            let action = action.to_owned().into();
+            let dropped = (action == "dropped").then_some(100);
+            let action = dropped.map_or(action, |_| AuditRecord::GAP).to_owned().into();
             let node = numbers.get(1).copied();
-            AuditRecord { index: numbers[0], node, action, ..AuditRecord::default() }
+            AuditRecord { index: numbers[0], node, action, dropped, ..AuditRecord::default() }
         };
         words.split(' ').map(|word| serde_json::to_string(&record(word)).unwrap()).collect()
     }
@@ -305,9 +388,44 @@ mod tests {
 
     #[test]
     fn deleted_files_fill_no_gap() {
-        let mut logs = Logs::new("gap:1:8", "put:5 put:6");
-        assert_eq!(logs.copy(8, &mut None), Ok(true));
-        assert_eq!(logs.lines[0], lines("gap:1:5 put:6", 0));
+        for first in ["put:5", "join-token:5", "member-add:5"] {
+            let mut logs = Logs::new("gap:1:8", &format!("{first} put:6"));
+            assert_eq!(logs.copy(8, &mut None), Ok(true));
+            assert_eq!(logs.lines[0], lines("gap:1:5 put:6", 0));
+        }
+    }
+
+    #[test]
+    fn a_change_is_not_copied_as_a_local_event() {
+        let mut logs = Logs::new("user-add:1", "user-add:1 delete:1:7 login:1:7");
+        assert_eq!(logs.copy(1, &mut None), Ok(true));
+        assert_eq!(logs.lines[0], lines("user-add:1 login:1:7", 0));
+    }
+
+    #[test]
+    fn a_copy_stops_at_its_deadline_and_at_its_size() {
+        let other = "login:1:1 login:2:1 login:3:1 login:4:1";
+        let line_bytes = lines(other, 1)[0].len() as u64;
+        for budget in [(Duration::ZERO, u64::MAX), (Duration::from_secs(1), 2 * line_bytes + 1)] {
+            let mut logs = Logs { budget, ..Logs::new("user-add:1", other) };
+            assert!(logs.copy(4, &mut None).is_err());
+            assert_eq!(logs.lines[0], lines("user-add:1 login:3:1 login:4:1", 0));
+        }
+    }
+
+    #[test]
+    fn a_count_of_dropped_records_is_copied_once_and_only_to_a_node_without_its_own() {
+        let mut new = Logs::new("gap:1:8", "user-add:1 dropped:5:1 put:6");
+        assert_eq!(new.copy(8, &mut None), Ok(true));
+        new.lines[1] = lines("user-add:1 dropped:4:2 put:5 put:6", 1);
+        assert_eq!(new.copy(8, &mut None), Ok(true));
+        assert_eq!(new.lines[0], lines("user-add:1 dropped:5:1 put:6", 0));
+
+        // What the member has dropped fills no gap either.
+        let own = "user-add:1 dropped:2:0 gap:4:5 put:6";
+        let mut staying = Logs::new(own, "user-add:1 dropped:5:1 put:6");
+        assert_eq!(staying.copy(8, &mut None), Ok(true));
+        assert_eq!(staying.lines[0], lines(own, 0));
     }
 
     #[test]

@@ -35,6 +35,15 @@ enum Kind {
 /// By [`Kind`]: the action of the record that counts the events beyond the budget.
 const ACTIONS: [&str; 5] = ["login", "login-failed", "denied", "administration", "cert-client"];
 
+/// The actions of the other local events.
+const OTHER_ACTIONS: [&str; 7] =
+    ["backup", "read-log", "transfer-leader", "cert-renew", "recover", "stop", AuditRecord::GAP];
+
+/// Returns whether a local event can have this action. Other members copy no other events.
+pub(super) fn is_local_action(action: &str) -> bool {
+    ACTIONS.contains(&action) || OTHER_ACTIONS.contains(&action)
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
     /// Only the name of an existing user: people type their password as the name by mistake.
@@ -103,6 +112,7 @@ impl AuditLog {
 
     /// Records administration that has no log entry.
     pub fn administered(&self, client: Client<'_>, action: &'static str) {
+        debug_assert!(is_local_action(action), "other members would not copy {action}");
         let record = AuditRecord { action: action.into(), ..AuditRecord::default() };
         self.note(Kind::Administration, client, record);
     }

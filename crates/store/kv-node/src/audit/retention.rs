@@ -22,7 +22,7 @@ const KEPT_PART: u64 = 8;
 const GROUP_PART: u64 = 64;
 
 /// The actions that clients without the role root can cause, and those of the node itself.
-pub(super) const ORDINARY: [&str; 13] = [
+const ORDINARY: [&str; 13] = [
     "put",
     "delete",
     "lease-grant",

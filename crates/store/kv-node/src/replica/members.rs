@@ -23,6 +23,7 @@ use std::time::Duration;
 use kv_proto::{
     ClusterCommand, MemberCommand, MemberRecord, MemberRecords, NewMember, RpcError, Wanted,
 };
+use log::warn;
 use raft_core::{ClusterConfig, ConfigChange, Index, NodeId, Rejection, Term, Time};
 use raft_driver::RequestError;
 use raft_driver::replica::{NodeStatus, replacement};
@@ -35,6 +36,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a leader whose removal is recorded looks for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The maximum time for which the copy of the audit log delays a vote.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
@@ -51,6 +55,8 @@ pub(super) struct MemberChanges {
     leaving_since: Option<Time>,
     /// The learners that need no more time to copy the audit log. `None` stands for all.
     ready_learners: Option<BTreeSet<u64>>,
+    /// Until when each other learner may copy. `None` once that time has passed.
+    copy_deadlines: BTreeMap<u64, Option<Time>>,
 }
 
 /// A removal that may still be recorded.
@@ -67,6 +73,7 @@ impl MemberChanges {
     pub(super) fn lead(&mut self) {
         self.removal = None;
         self.leaving_since = None;
+        self.copy_deadlines.clear();
     }
 
     pub(super) fn learn_term(&mut self, term: Term) {
@@ -76,6 +83,27 @@ impl MemberChanges {
     pub(super) fn learn_ready_learners(&mut self, ready: Option<BTreeSet<u64>>) {
         self.ready_learners = ready;
         self.next_step_at = Time::ZERO;
+    }
+
+    /// Postpones the deadline of a learner's copy, because receiving the state may take any time.
+    pub(super) fn restart_copy_timeout(&mut self, id: u64) {
+        self.copy_deadlines.remove(&id);
+    }
+
+    /// Returns true if the vote of this learner must wait for its copy of the audit log. The
+    /// deadline is kept here, because the thread that reports on the copy can block.
+    fn awaits_copy(&mut self, id: u64, now: Time) -> bool {
+        if self.ready_learners.as_ref().is_none_or(|ready| ready.contains(&id)) {
+            return false;
+        }
+
+        let deadline = self.copy_deadlines.entry(id).or_insert(Some(now + COPY_TIMEOUT));
+        if deadline.take_if(|at| now >= *at).is_some() {
+            warn!(
+                "node {id} has not copied the audit log in {COPY_TIMEOUT:?}, and votes without it"
+            );
+        }
+        deadline.is_some()
     }
 
     /// Returns true if this leader, whose removal is recorded, must stop looking for a successor.
@@ -131,15 +159,16 @@ impl MemberChanges {
         }
         self.next_step_at = now + PAUSE;
 
+        self.copy_deadlines.retain(|id, _| members.learners.contains(&NodeId::new(*id)));
+
+        let last_member = self.last_member;
         let accepted = self.removal.map(|removal| removal.id);
         let steps = records.0.iter().filter_map(|(id, record)| {
             let member = NodeId::new(*id);
             let step = step(member, record.wanted, members)?;
-            let is_copying = members.learners.contains(&member)
-                && self.ready_learners.as_ref().is_some_and(|ready| !ready.contains(id));
             let may_step = match record.wanted {
                 Wanted::Removed => member != own || self.must_remove_itself(now),
-                _ if is_copying => false,
+                _ if members.learners.contains(&member) && self.awaits_copy(*id, now) => false,
                 // A learner whose removal was accepted must not be promoted: the quorum was
                 // checked for the removal of a learner, not of a voter.
                 _ => accepted != Some(member) && !is_given_up(*id, records, members),
@@ -148,7 +177,7 @@ impl MemberChanges {
         });
 
         // The members take turns in the order of their IDs, starting after the last one.
-        let (id, change) = steps.min_by_key(|(id, _)| (*id <= self.last_member, *id))?;
+        let (id, change) = steps.min_by_key(|(id, _)| (*id <= last_member, *id))?;
         self.last_member = id;
         Some(change)
     }
@@ -399,6 +428,22 @@ mod tests {
         assert_eq!(due(&[], config([1], [])), Some(ConfigChange::AddLearner(id)));
         assert_eq!(due(&[], config([1], [4])), None);
         assert_eq!(due(&[4], config([1], [4])), Some(ConfigChange::Promote(id)));
+    }
+
+    #[test]
+    fn a_vote_waits_for_a_limited_time_after_the_state_has_arrived() {
+        let records = added(4, NewMember::Voter);
+        let members = config([1], [4]);
+        let due = |changes: &mut MemberChanges, timeouts: u32| {
+            changes.due(Time::ZERO + timeouts * COPY_TIMEOUT, NodeId::new(1), &records, &members)
+        };
+
+        let mut changes = MemberChanges::default();
+        changes.learn_ready_learners(Some(BTreeSet::new()));
+        assert_eq!(due(&mut changes, 0), None);
+        changes.restart_copy_timeout(4);
+        assert_eq!(due(&mut changes, 1), None);
+        assert_eq!(due(&mut changes, 2), Some(ConfigChange::Promote(NodeId::new(4))));
     }
 
     #[test]

@@ -153,6 +153,8 @@ pub enum Notice {
     Archived(Option<u64>),
     /// The learners that need no more time to copy the audit log. `None` stands for all.
     ReadyLearners(Option<BTreeSet<u64>>),
+    /// This learner is still receiving the state, so its time to copy the audit log has not begun.
+    ReceivingLearner(u64),
 }
 
 impl KvApplication {
@@ -622,6 +624,7 @@ impl Application for KvApplication {
             Notice::ExtraLog(bytes) => self.extra_log_bytes = bytes,
             Notice::Archived(index) => self.archived = index,
             Notice::ReadyLearners(ready) => self.changes.learn_ready_learners(ready),
+            Notice::ReceivingLearner(id) => self.changes.restart_copy_timeout(id),
         }
     }
 

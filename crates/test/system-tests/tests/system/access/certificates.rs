@@ -432,3 +432,23 @@ fn a_lone_node_that_listens_everywhere_is_reached_at_the_address_of_its_machine(
     let endpoints = fs::read_to_string(directory.path().join("root/endpoints")).unwrap();
     assert_eq!(endpoints, "https://localhost:9080\n");
 }
+
+/// With TLS, a single attempt to connect to a hung machine blocks for many seconds.
+#[test]
+fn a_hung_member_does_not_delay_its_replacement_until_the_audit_copy_times_out() {
+    let mut operator = Operator::new(3);
+    operator.bootstrap();
+    let said = operator.as_root("join-token");
+    let token = said.lines().next().unwrap();
+    let contact = operator.cluster.raft_address(1);
+
+    operator.cluster.signal(3, Signal::STOP);
+    let new = operator.cluster.add(&[]);
+    operator.start(new, &["--join", &contact, "--join-token", token, "--replace", "3"]);
+
+    // Only a voter marks this gap.
+    operator.cluster.wait_for_log(new, "node 3 has left");
+    for node in [1, 2] {
+        assert!(!operator.cluster.log(node).contains("has not copied the audit log"));
+    }
+}
