@@ -8,6 +8,9 @@ pub const MAX_LIFETIME_SECONDS: u64 = 365 * 86_400;
 /// The shortest lifetime that root can choose: an hour, in seconds.
 pub const MIN_LIFETIME_SECONDS: u64 = 3600;
 
+/// By how much the clocks of the nodes that issue and record a renewal may differ, in seconds.
+pub const CLOCK_SKEW_SECONDS: u64 = 3600;
+
 /// How long before its expiry a user's certificate is due for renewal: 30 days, in seconds.
 pub const RENEWAL_WARNING_SECONDS: u64 = 30 * 86_400;
 

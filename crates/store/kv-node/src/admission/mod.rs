@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use handoff::Sender;
 use kv_proto::auth::{AuthCall, AuthCommand, AuthError, Credentials, MAX_NAME_BYTES, Privilege};
+use kv_proto::certificates::CLOCK_SKEW_SECONDS;
 use kv_proto::keyring::KeyringCommand;
 use kv_proto::quota::QuotaCommand;
 use kv_proto::{
@@ -560,9 +561,6 @@ fn operator_call(context: &Context<'_>, mut command: ClusterCommand) -> Result<C
 
 /// A holder must not record a later expiry than its renewal can have. That would hide the real one.
 fn check_renewal(context: &Context<'_>, expires_at: u64) -> Result<(), RpcError> {
-    // Another node may have issued the renewal, by its own clock.
-    const CLOCK_SKEW_SECONDS: u64 = 3600;
-
     let now_unix_seconds = (context.unix_millis)() / 1000;
     let certificate = context.principal.certificate().ok_or(RpcError::NotPermitted)?;
     let lifetime_seconds = context.auth.renewal_of(certificate, now_unix_seconds)?;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_proto::RpcError;
 use kv_proto::certificates::{
-    CertificateId, IssuedCertificate, ListedCertificate, MAX_LIFETIME_SECONDS,
+    CLOCK_SKEW_SECONDS, CertificateId, IssuedCertificate, ListedCertificate, MAX_LIFETIME_SECONDS,
 };
 
 use super::Auth;
@@ -166,14 +166,22 @@ impl Auth {
         if self.authorities.last() != Some(&id.authority) {
             return Err(rejected("its CA is being rotated"));
         }
-        match self.certificates.issued.get(&id.serial) {
-            // A connection can outlast its certificate.
-            Some(record) if record.expires_at <= now_unix_seconds => {
-                Err(rejected("it has expired"))
-            }
-            Some(record) => Ok(self.certificate_lifetime_seconds(record.user_id)),
-            None => Err(rejected("the cluster has no record of it")),
+        let record = self.certificates.issued.get(&id.serial);
+        let record = record.ok_or_else(|| rejected("the cluster has no record of it"))?;
+        // A connection can outlast its certificate.
+        if record.expires_at <= now_unix_seconds {
+            return Err(rejected("it has expired"));
         }
+
+        // Both share one record, whose expiry would hide that of the successor.
+        let lifetime_seconds = self.certificate_lifetime_seconds(record.user_id);
+        if record.expires_at > now_unix_seconds + lifetime_seconds + CLOCK_SKEW_SECONDS {
+            return Err(RpcError::invalid(
+                "a renewal would expire earlier than this certificate, because root has chosen a \
+                 shorter lifetime: renew it later",
+            ));
+        }
+        Ok(lifetime_seconds)
     }
 
     pub(crate) fn certificates(&self) -> &Certificates {

@@ -129,9 +129,12 @@ fn a_restart_repeats_no_record_and_whatever_is_missing_is_marked() {
 fn merged_lines(cluster: &Cluster) -> Vec<String> {
     let mut command = programs::cli(&cluster.running_endpoints());
     command.args(["--user", "root", "audit"]).env("KV_PASSWORD", PASSWORD).env("KV_TIMEOUT", "30s");
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap().lines().map(Into::into).collect()
+
+    // A node that is behind may still name a member that has exited.
+    kv_testkit::wait_for_ok("the records of all members", || match kv_testkit::run(&mut command) {
+        (Some(0), out, _) => Ok(out.lines().map(Into::into).collect()),
+        (_, _, error) => Err(error),
+    })
 }
 
 /// Logs in at these nodes. Authentication is enabled only meanwhile, so joins need no admission.

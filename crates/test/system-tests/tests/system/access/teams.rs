@@ -12,7 +12,7 @@ use kv_proto::{LeaseCommand, MemberCommand, Setting};
 use kv_testkit::etcd::{connect, watch};
 use kv_testkit::http::console_call;
 use kv_testkit::users::{PASSWORD, config, enable_auth, status_code, token};
-use kv_testkit::{Cluster, Process, programs, run, wait_until};
+use kv_testkit::{Cluster, Process, programs, run, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::secure;
@@ -225,7 +225,10 @@ fn a_leak_of_leases_leaves_some_to_others_and_root_finds_and_revokes_it() {
         listed["owners"].as_object().unwrap().values().filter(|it| *it == "ann").count()
     };
     assert_eq!([owners("root"), owners("shop")], [30, 0]);
-    assert!(as_user(&cluster, "root", "doctor").1.contains("the user \"ann\" has 30 leases"));
+    // On a busy machine, the login can outlast the short timeout of the doctor's calls.
+    wait_until("the doctor's finding", || {
+        as_user(&cluster, "root", "doctor").1.contains("the user \"ann\" has 30 leases")
+    });
     assert!(!as_user(&cluster, "shop", "doctor").1.contains("\"ann\""));
 
     let token = token(&mut connect(&cluster, 1), "root");
@@ -324,8 +327,16 @@ fn a_renewal_keeps_the_lifetime_and_is_revoked_with_its_certificate() {
     assert_ne!(fs::read(identity("shop")).unwrap(), original);
     assert_eq!(["shop", "other", "administrator"].map(lifetime), [7, 7, 365]);
     let root_dir = secure::credentials(&cluster, 1);
-    let (_, findings) = as_holder(&cluster, root_dir.to_str().unwrap(), "doctor");
-    assert!(findings.contains("only one node") && !findings.contains("expire"), "{findings}");
+    let findings = wait_for("the doctor's findings", || {
+        let (_, findings) = as_holder(&cluster, root_dir.to_str().unwrap(), "doctor");
+        findings.contains("only one node").then_some(findings)
+    });
+    assert!(!findings.contains("expire"), "{findings}");
+
+    // The record of a year would hide that the successor expires in a week.
+    as_root(&cluster, "cert client root --out short --valid-for 7d");
+    let (code, text) = as_holder(&cluster, "administrator", "cert renew");
+    assert!(code != 0 && text.contains("would expire earlier"), "{text}");
 
     let renewals = as_root(&cluster, "audit --by shop");
     let serial = renewals.split("\tcert-renew\t").nth(1).unwrap().trim_start();
