@@ -251,15 +251,17 @@ fn a_leak_of_leases_leaves_some_to_others_and_root_finds_and_revokes_it() {
 fn leak_watches(cluster: &Cluster, key_bytes: usize) -> [usize; 2] {
     add_team(&mut enable_auth(cluster), "shop");
 
-    let mut clients = ["ann", "shop"].map(|user| (user, connect(cluster, 1)));
-    let mut streams = Vec::new();
-    clients.each_mut().map(|(user, client)| {
+    // Each connects only at its turn, because the node closes a connection that stays silent.
+    let mut clients = Vec::new();
+    ["ann", "shop"].map(|user| {
+        let client = clients.push_mut(connect(cluster, 1));
         let token = token(client, user);
-        let stream = client.open("/etcdserverpb.Watch/Watch", &[("token", &token)]).unwrap();
-        let stream = streams.push_mut(stream);
+        let mut stream = client.open("/etcdserverpb.Watch/Watch", &[("token", &token)]).unwrap();
 
         let request = watch::keys(format!("{user}/{}", "k".repeat(key_bytes)).leak(), "");
-        (0..100_000).position(|_| watch::create(stream, request.clone()).canceled).unwrap()
+        let count = (0..100_000).position(|_| watch::create(&mut stream, request.clone()).canceled);
+        stream.leave_open();
+        count.unwrap()
     })
 }
 
